@@ -13,6 +13,7 @@ use eddyline_raft_meta::MetaHandle;
 use eddyline_rpc::{ReceiveHalf, RpcStream, SendHalf};
 use eddyline_serving::write::versions::WrittenRows;
 use eddyline_serving::{LocalLockGuard, LockOwner, RowLocks};
+use eddyline_session::advisory_lock_table;
 use eddyline_store::Store;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
@@ -27,6 +28,8 @@ pub const LOCKS: u32 = 0x202;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this long, meta is asked again for the outcome of a write.
 const COMMIT_WAIT: Duration = Duration::from_secs(600);
+/// The longest that the advisory locks of a lost frontend wait for its commits.
+const ADVISORY_LOCK_GRACE: Duration = Duration::from_secs(60);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -118,6 +121,11 @@ impl LockService {
         let (sending, mut receiving) = stream.split();
         let ended = self.answer(owner, &slot, &sending, &mut receiving).await;
         self.held.lock().remove(&(owner, number));
+        let is_lost = ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable && error.sqlstate() != WRONG_NODE);
+        if is_lost && advisory_lock_table(&self.meta.catalog()).is_some_and(|table| slot.lock().tenures.contains_key(&table)) {
+            // The lock may protect a write to any table, which can commit without its frontend.
+            self.meta.flush(ADVISORY_LOCK_GRACE).await.ok();
+        }
         ended
     }
 

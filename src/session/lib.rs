@@ -57,6 +57,7 @@ mod write;
 pub use budget::{ClientMemoryAccount, ClientMemoryBudget, MemoryCharge};
 pub use cdc_host::cdc_host;
 pub use connectors::{AuthorizedConnector, ConnectorAuthorizer};
+pub use control::advisory::advisory_lock_table;
 pub use defaults::{column_defaults, current_defaults};
 pub use eddyline_serving::feed::{ChangeBatch, FeedEvent, FeedStart as FeedFrom};
 pub use eddyline_serving::health::{HealthReport, ObjectHealth, label as relation_label};

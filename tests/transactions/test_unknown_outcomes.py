@@ -1,14 +1,15 @@
-"""A commit that is cancelled or times out may still take effect, so it must keep its locks."""
+"""A commit that is cancelled, times out or loses its client may still take effect, so it must keep its locks."""
 
 import contextlib
 import random
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 
-from harness import Server, connect
+from harness import Cluster, Server, connect
 
 pytestmark = pytest.mark.cluster_sample
 
@@ -47,6 +48,40 @@ def test_a_cancelled_commit_keeps_its_advisory_locks(tmp_path):
             first.execute("COMMIT")
         second.execute(f"{issue}; COMMIT")
     assert server.rows("SELECT count(*) - count(DISTINCT number) FROM tickets") == [("0",)]
+
+
+@pytest.mark.parametrize(
+    "transaction",
+    [
+        "UPDATE counter SET n = n + 1; INSERT INTO tickets SELECT n FROM counter",
+        "SELECT pg_advisory_xact_lock(1); INSERT INTO tickets SELECT count(*) FROM tickets",
+        "SELECT pg_advisory_lock(1); INSERT INTO tickets SELECT count(*) FROM tickets",
+    ],
+    ids=["row", "transaction", "session"],
+)
+def test_a_commit_keeps_its_locks_when_its_client_disconnects(tmp_path, transaction):
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS="actors_operator@1=sleep(200)")
+    server.run("CREATE TABLE tickets (number int)", "CREATE TABLE counter AS SELECT 0 AS n")
+    for delay in (0.1, 0.01, 0.001, 0.1):
+        with contextlib.closing(connect(server.url)) as connection:
+            connection.execute(f"BEGIN; {transaction}")
+            connection.pgconn.send_query(b"COMMIT")
+            time.sleep(delay)
+    server.run(f"BEGIN; {transaction}; COMMIT")
+    assert server.rows("SELECT count(*) - count(DISTINCT number) FROM tickets") == [("0",)]
+
+
+def test_advisory_locks_wait_for_the_commit_of_a_killed_frontend(tmp_path):
+    cluster = Cluster(tmp_path, ("meta-0", "compute-0", "frontend-0", "frontend-1"), EDDYLINE_FAILPOINTS="actors_operator@1=sleep(1000)")
+    issue = "BEGIN; SELECT pg_advisory_xact_lock(1); INSERT INTO tickets SELECT count(*) FROM tickets"
+    with contextlib.closing(connect(cluster.urls[0])) as first, connect(cluster.urls[1]) as second:
+        first.execute("CREATE TABLE tickets (number int)")
+        first.execute(issue)
+        first.pgconn.send_query(b"COMMIT")
+        time.sleep(0.3)
+        cluster.processes["frontend-0"].kill()
+        second.execute(f"{issue}; COMMIT")
+        assert second.execute("SELECT count(*) - count(DISTINCT number) FROM tickets").fetchone() == (0,)
 
 
 @pytest.mark.nightly

@@ -5,12 +5,22 @@ use crate::run::idempotency;
 use crate::write::locks;
 use arrow::array::BinaryArray;
 use arrow::datatypes::DataType;
+use eddyline_protocol::Catalog;
+use eddyline_protocol::catalog::REQUESTS_SCHEMA;
 use eddyline_protocol::control::LockTarget;
 use eddyline_serving::LockGuard;
 use eddyline_serving::system::functions::{number, volatile};
 use eddyline_serving::system::{ScalarUDF, ScalarValue};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
+use parking_lot::Mutex;
 use std::sync::Arc;
+
+const TABLE: &str = "advisory_locks";
+
+/// The hidden table that has a cluster's advisory locks, once one was taken.
+pub fn advisory_lock_table(catalog: &Catalog) -> Option<ObjectId> {
+    catalog.find(REQUESTS_SCHEMA, TABLE).map(|table| table.id)
+}
 
 /// Distinguishes the `pg_advisory_*` lock functions.
 #[derive(Clone, Copy)]
@@ -41,11 +51,8 @@ impl SessionControl {
 
     async fn lock(&self, name: Vec<u8>, request: AdvisoryLockMode) -> Result<bool> {
         let mut held = self.frontend.no_locks(self.advisory_owner());
-        let home = if matches!(held, LockGuard::Local(_)) {
-            ObjectId(0)
-        } else {
-            idempotency::internal_table(&self.frontend, "advisory_locks").await?.id
-        };
+        let home =
+            if matches!(held, LockGuard::Local(_)) { ObjectId(0) } else { idempotency::internal_table(&self.frontend, TABLE).await?.id };
         let names = BinaryArray::from_iter_values([&name]);
         let target = if request.is_exclusive { LockTarget::Exclusive(&names) } else { LockTarget::Shared(&names) };
         if request.waits {
@@ -54,6 +61,7 @@ impl SessionControl {
         } else if !held.try_lock(home, target).await? {
             return Ok(false);
         }
+        let held = Arc::new(Mutex::new(held));
         if request.ends_with_transaction {
             return self.defer(PendingAction::Lock(held)).await.map(|()| true);
         }

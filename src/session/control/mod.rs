@@ -1,6 +1,6 @@
 //! What a session shares with the functions that its queries call: advisory locks, LISTEN and NOTIFY, and signals to other sessions.
 
-mod advisory;
+pub(crate) mod advisory;
 mod notify;
 
 pub(crate) use notify::NotificationRelay;
@@ -37,7 +37,7 @@ struct ControlState {
     is_in_transaction: bool,
     lock_timeout_ms: u64,
     /// Advisory locks of the session, by name and exclusive mode: one for each time that it was taken.
-    advisory: HashMap<(Vec<u8>, bool), Vec<LockGuard>>,
+    advisory: HashMap<(Vec<u8>, bool), Vec<SharedLockGuard>>,
     advisory_owner: i32,
     /// Actions to finish at the end of the transaction, in order.
     pending: Vec<PendingAction>,
@@ -45,8 +45,10 @@ struct ControlState {
     queued: HashSet<QueuedNotification>,
 }
 
+type SharedLockGuard = Arc<Mutex<LockGuard>>;
+
 enum PendingAction {
-    Lock(LockGuard),
+    Lock(SharedLockGuard),
     Listen(Option<String>, bool),
     Notify(QueuedNotification, crate::budget::MemoryCharge),
 }
@@ -77,11 +79,12 @@ impl SessionControl {
         }
     }
 
-    /// Takes the transaction-level advisory locks, so that they can outlast the transaction.
-    pub(crate) fn take_transaction_locks(&self) -> Vec<LockGuard> {
-        let mut state = self.state.lock();
-        let locks = state.pending.extract_if(.., |action| matches!(action, PendingAction::Lock(_)));
-        locks.filter_map(|action| if let PendingAction::Lock(held) = action { Some(held) } else { None }).collect()
+    /// Keeps the session's advisory locks held until the result is dropped.
+    pub(crate) fn retain_advisory_locks(&self) -> Vec<SharedLockGuard> {
+        let state = self.state.lock();
+        let of_transaction =
+            state.pending.iter().filter_map(|action| if let PendingAction::Lock(held) = action { Some(held) } else { None });
+        state.advisory.values().flatten().chain(of_transaction).cloned().collect()
     }
 
     /// DISCARD ALL, and the end of the session.

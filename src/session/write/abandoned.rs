@@ -1,4 +1,4 @@
-//! A commit that was cancelled or timed out may still take effect. Its locks are held in the background until it has ended.
+//! A commit that was cancelled, timed out or lost its client may still take effect. Its locks are held in the background until it has ended.
 
 use crate::frontend::Frontend;
 use crate::session::Session;
@@ -6,7 +6,7 @@ use eddyline_env::{clock, spawn};
 use eddyline_protocol::control::DmlChanges;
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::LockGuard;
-use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
+use eddyline_types::{ErrorKind, ObjectId, Result};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -24,14 +24,9 @@ pub(super) enum AbandonedCommit {
 }
 
 impl AbandonedCommit {
-    /// Takes over the transaction's locks, unless the error proves a rollback.
-    pub fn hold_locks(self, session: &Session, locks: Option<LockGuard>, error: &Error) {
-        if error.kind() == ErrorKind::User || error.sqlstate() == SqlState::SERIALIZATION_FAILURE {
-            return;
-        }
-        // A write without locks is only a step of its transaction.
-        let Some(locks) = locks else { return };
-        let advisory = session.control.take_transaction_locks();
+    /// Takes over the transaction's locks.
+    pub fn hold_locks(self, session: &Session, locks: LockGuard) {
+        let advisory = session.control.retain_advisory_locks();
         session.frontend.registry().renew_lock_owner(&session.entry);
         // In a cluster, the node that took the write keeps its locks.
         let mut local = if let LockGuard::Local(held) = locks { Some(held) } else { None };

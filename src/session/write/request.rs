@@ -14,7 +14,7 @@ use eddyline_serving::write::spilled::SpilledChanges;
 use eddyline_serving::write::versions::WrittenRows;
 use eddyline_serving::{CancelToken, LockGuard};
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result};
+use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,11 +113,7 @@ impl CommitRequest {
             crate::ddl::staging::stamp_added_columns(&session.frontend.catalog(), &mut self.catalog_changes);
             jobs.extend(crate::ddl::staging::swapped_jobs(&session.frontend.catalog(), &self.catalog_changes));
         }
-        if jobs.is_empty() {
-            if !self.catalog_changes.is_empty() {
-                let changed = session.frontend.coordinator().change_catalog(CatalogChange::Batch(self.catalog_changes)).await;
-                changed.inspect_err(|error| AbandonedCommit::Catalog.hold_locks(session, self.locks, error))?;
-            }
+        if jobs.is_empty() && self.catalog_changes.is_empty() {
             return Ok(None);
         }
         let mut memory = None;
@@ -128,9 +124,19 @@ impl CommitRequest {
             .iter_mut()
             .for_each(|(_, changes)| changes.is_asynchronous = self.level == CommitLevel::Visible && self.spilled.is_empty());
         let sent_rows = self.rows.first().map(|(table, _)| AbandonedCommit::Rows { table: *table, started: clock::now() });
-        let mut submission =
-            CommitSubmission { frontend: &session.frontend, request: self, jobs: &jobs, gate: None, is_indivisible: memory.is_some() };
+        let mut submission = CommitSubmission {
+            session,
+            request: self,
+            jobs: &jobs,
+            gate: None,
+            is_indivisible: memory.is_some(),
+            if_abandoned: sent_rows.unwrap_or(AbandonedCommit::Catalog),
+        };
         let committed = async {
+            if jobs.is_empty() {
+                let changes = std::mem::take(&mut submission.request.catalog_changes);
+                return session.frontend.coordinator().change_catalog(CatalogChange::Batch(changes)).await.map(|()| None);
+            }
             let receipt = with_retries(&mut submission, cancel).await?;
             if let Some(token) = submission.gate.filter(|_| !submission.request.spilled.is_empty()) {
                 return Box::pin(submission.commit_spilled(token, cancel)).await;
@@ -138,10 +144,9 @@ impl CommitRequest {
             submission.wait(&receipt, cancel).await.map(|()| (!receipt.jobs.is_empty()).then_some(receipt.epoch))
         };
         let result = committed.await;
-        if let Err(error) = &result
-            && let Some(abandoned) = submission.gate.map(AbandonedCommit::Gated).or(sent_rows)
-        {
-            abandoned.hold_locks(session, submission.request.locks.take(), error);
+        let proves_rollback = |error: &Error| error.kind() == ErrorKind::User || error.sqlstate() == SqlState::SERIALIZATION_FAILURE;
+        if result.as_ref().err().is_none_or(proves_rollback) {
+            submission.request.locks = None;
         }
         result.map_err(|error| with_cause(session, &jobs, error))
     }
@@ -160,19 +165,24 @@ fn may_have_large_difference(frontend: &Frontend, changes: &[CatalogChange]) -> 
 
 /// A request on its way.
 struct CommitSubmission<'a> {
-    frontend: &'a Frontend,
+    session: &'a Session,
     request: CommitRequest,
     jobs: &'a BTreeSet<JobId>,
     /// The token of the commit gate that may be open. It is aborted on drop.
     gate: Option<u64>,
     /// It must pass in one epoch.
     is_indivisible: bool,
+    /// What the locks wait for if this is dropped with them and without a gate, as when its client disconnects.
+    if_abandoned: AbandonedCommit,
 }
 
 impl Drop for CommitSubmission<'_> {
     fn drop(&mut self) {
+        if let Some(locks) = self.request.locks.take() {
+            self.gate.map_or(self.if_abandoned, AbandonedCommit::Gated).hold_locks(self.session, locks);
+        }
         if let Some(token) = self.gate {
-            let coordinator = self.frontend.coordinator().clone();
+            let coordinator = self.session.frontend.coordinator().clone();
             spawn::task("end of a commit", async move { coordinator.request(MetaRequest::CloseGate { token, changes: None }).await });
         }
     }
@@ -182,13 +192,13 @@ impl Retryable for CommitSubmission<'_> {
     type Output = WriteReceipt;
 
     async fn attempt(&mut self, cancel: &CancelToken) -> Result<WriteReceipt> {
-        let (coordinator, request) = (self.frontend.coordinator(), &mut self.request);
+        let (coordinator, request) = (self.session.frontend.coordinator(), &mut self.request);
         let is_gated = request.is_gated();
         if self.jobs.len() > 1 && !is_gated {
             cancel.race(coordinator.request(MetaRequest::Colocate { jobs: self.jobs.clone() })).await?;
         }
-        let spills =
-            !request.spilled.is_empty() || !self.is_indivisible && may_have_large_difference(self.frontend, &request.catalog_changes);
+        let spills = !request.spilled.is_empty()
+            || !self.is_indivisible && may_have_large_difference(&self.session.frontend, &request.catalog_changes);
         if (spills || !request.catalog_changes.is_empty()) && !is_gated {
             let token = *self.gate.get_or_insert_with(random::next_u64);
             let rewiring = if rewires(&request.catalog_changes) { request.catalog_changes.clone() } else { Vec::new() };
@@ -203,8 +213,8 @@ impl Retryable for CommitSubmission<'_> {
         }
         match &mut request.locks {
             _ if request.rows.is_empty() => Ok(WriteReceipt::default()),
-            Some(locks) => cancel.race(locks.write(request.rows.clone(), &**self.frontend.dml())).await,
-            None => cancel.race(self.frontend.dml().write(request.rows.clone())).await,
+            Some(locks) => cancel.race(locks.write(request.rows.clone(), &**self.session.frontend.dml())).await,
+            None => cancel.race(self.session.frontend.dml().write(request.rows.clone())).await,
         }
     }
 
@@ -220,7 +230,7 @@ impl Retryable for CommitSubmission<'_> {
 impl CommitSubmission<'_> {
     /// Sends the spilled rows through the open gate, and closes it.
     async fn commit_spilled(&mut self, token: u64, cancel: &CancelToken) -> Result<Option<Epoch>> {
-        let coordinator = self.frontend.coordinator();
+        let coordinator = self.session.frontend.coordinator();
         let heartbeats = async {
             loop {
                 clock::sleep(GATE_HEARTBEAT).await;
@@ -248,11 +258,11 @@ impl CommitSubmission<'_> {
         for (table, DmlChanges { generation, watermark, .. }) in std::mem::take(rows) {
             let Some(changes) = spilled.remove(&table) else { continue };
             // Each dependent may hold a copy of a part.
-            let copies = self.frontend.catalog().with_dependents([table]).len() + 1;
-            let mut parts = changes.into_parts((self.frontend.serving().store().spill_bytes() / copies).max(1));
+            let copies = self.session.frontend.catalog().with_dependents([table]).len() + 1;
+            let mut parts = changes.into_parts((self.session.frontend.serving().store().spill_bytes() / copies).max(1));
             while let Some(part) = parts.try_next().await? {
                 let part = DmlChanges { generation, watermark: watermark.clone(), ..part };
-                epoch = Some(self.frontend.dml().write(vec![(table, part)]).await?.epoch);
+                epoch = Some(self.session.frontend.dml().write(vec![(table, part)]).await?.epoch);
                 fail_point("part")?;
             }
         }
@@ -260,7 +270,7 @@ impl CommitSubmission<'_> {
     }
 
     async fn wait(&mut self, receipt: &WriteReceipt, cancel: &CancelToken) -> Result<()> {
-        let (frontend, epoch) = (self.frontend, receipt.epoch);
+        let (frontend, epoch) = (&self.session.frontend, receipt.epoch);
         if let Some(LockGuard::Local(_)) = self.request.locks {
             frontend.serving().locks().record(WrittenRows::of(&frontend.catalog(), &self.request.rows), receipt);
         }
