@@ -134,6 +134,20 @@ def test_create_names_a_missing_permission(server):
     assert nats.api(f"CONSUMER.INFO.jobs.{consumer['name']}")["created"] == consumer["created"]
 
 
+@pytest.mark.parametrize("more", ["", ACKNOWLEDGED], ids=["ephemeral", "durable"])
+def test_drop_leaves_no_consumer(server, more):
+    nats = Nats('authorization {users: [{user: ann, password: first, permissions: {publish: {deny: "$JS.API.CONSUMER.*.*.copy-next"}}}]}')
+    nats.stream("events")
+    publish(nats, 1)
+    server.run(table(nats, more))
+    server.expect(IDS, [("1",)])
+    notices = []
+    server.connection.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    server.run("DROP TABLE t")
+    until(lambda: nats.api("CONSUMER.NAMES.events")["consumers"], [])
+    assert notices == []
+
+
 class DropFirstAck(socketserver.StreamRequestHandler):
     def handle(self):
         with socket.create_connection(("127.0.0.1", self.server.target)) as upstream, contextlib.suppress(OSError):

@@ -10,12 +10,13 @@ use crate::message_rows::MessageColumns;
 use crate::options::{OptionReader, invalid, refused};
 use crate::{ReaderStart, SourceReader};
 use async_trait::async_trait;
-use eddyline_env::{clock, random};
+use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use futures::FutureExt;
 use serde_json::{Value, json};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 const PULL_MESSAGES: usize = 8192;
@@ -36,7 +37,7 @@ const DESCRIPTION: &str = "Eddyline";
 const SCANNED_NOTE: &str = "-scanned";
 
 pub(crate) struct NatsSourceSpec {
-    login: NatsLogin,
+    login: Arc<NatsLogin>,
     stream: String,
     subjects: Vec<String>,
     creates_stream: bool,
@@ -51,7 +52,7 @@ impl NatsSourceSpec {
         let mut options = OptionReader::new(&spec.options);
         options.required("stream", "the stream's name")?;
         let parsed = NatsSourceSpec {
-            login: NatsLogin::parse(&mut options)?,
+            login: NatsLogin::parse(&mut options)?.into(),
             stream: name_option(&mut options, "stream")?.unwrap_or_default(),
             subjects: options.text("subject").into_iter().flat_map(|list| list.split(',')).map(|one| one.trim().to_owned()).collect(),
             creates_stream: options.flag("allow_create_stream", false)?,
@@ -89,7 +90,7 @@ impl NatsSourceSpec {
         let filter = self.server_filter(info).map(|subject| format!(".{subject}")).unwrap_or_default();
         let names = self.consumer_names().map_or_else(|| vec![ephemeral_name()], Vec::from);
         let mut subjects = vec![format!("API.STREAM.MSG.GET.{stream}")];
-        for name in names.iter().take(if info["config"]["retention"] == "interest" { 2 } else { 1 }) {
+        for name in names.iter().take(names_in_use(info)) {
             subjects.extend([format!("API.CONSUMER.CREATE.{stream}.{name}{filter}"), format!("API.CONSUMER.MSG.NEXT.{stream}.{name}")]);
             if self.acknowledges {
                 subjects.extend(["INFO", "DELETE"].map(|operation| format!("API.CONSUMER.{operation}.{stream}.{name}")));
@@ -117,6 +118,11 @@ impl NatsSourceSpec {
             _ => Ok(()),
         }
     }
+}
+
+/// How many of [`NatsSourceSpec::consumer_names`] a stream needs.
+fn names_in_use(info: &Value) -> usize {
+    if info["config"]["retention"] == "interest" { 2 } else { 1 }
 }
 
 fn ephemeral_name() -> String {
@@ -154,7 +160,8 @@ async fn check_other_consumers(spec: &NatsSourceSpec, client: &mut NatsClient, i
 pub(crate) async fn delete_consumers(source: &ConnectorSpec) -> Result<()> {
     let spec = NatsSourceSpec::parse(source)?;
     let mut client = NatsClient::connect(&spec.login).await?;
-    for name in spec.consumer_names().into_iter().flatten() {
+    let Some(info) = client.api(&format!("STREAM.INFO.{}", spec.stream), Value::Null).await? else { return Ok(()) };
+    for name in spec.consumer_names().into_iter().flatten().take(names_in_use(&info)) {
         client.api(&format!("CONSUMER.DELETE.{}.{name}", spec.stream), Value::Null).await?;
     }
     Ok(())
@@ -214,18 +221,28 @@ struct PullConsumer {
     needs_filter: bool,
     /// The stream removes the messages that are acknowledged.
     is_queue: bool,
-    /// The API operation that describes the consumer.
-    info_operation: String,
+    /// `<stream>.<consumer>`.
+    name: String,
+    /// Set for an ephemeral consumer, which is deleted on drop because it counts towards `max_consumers` until it expires.
+    deleting_login: Option<Arc<NatsLogin>>,
     /// The number of acknowledgements sent.
     acked: u64,
     /// The server's acknowledgement floor, if it was below `acked` at the last check.
     lagging_floor: Option<u64>,
 }
 
+impl Drop for PullConsumer {
+    fn drop(&mut self) {
+        let Some(login) = self.deleting_login.take() else { return };
+        let operation = format!("CONSUMER.DELETE.{}", self.name);
+        spawn::task("deletion of a NATS consumer", async move { NatsClient::connect(&login).await?.api(&operation, Value::Null).await });
+    }
+}
+
 impl PullConsumer {
     /// The server does not confirm acknowledgements, and can lose them in a failover. Its floor then stops advancing.
     async fn has_lost_acks(&mut self) -> Result<bool> {
-        let info = self.client.api(&self.info_operation, Value::Null).await?.unwrap_or_default();
+        let info = self.client.api(&format!("CONSUMER.INFO.{}", self.name), Value::Null).await?.unwrap_or_default();
         let floor = info["ack_floor"]["consumer_seq"].as_u64().filter(|floor| *floor < self.acked && info["num_ack_pending"] != 0);
         Ok(std::mem::replace(&mut self.lagging_floor, floor) == floor && floor.is_some())
     }
@@ -351,7 +368,8 @@ impl NatsFeed {
         let consumer = PullConsumer {
             client,
             subject: format!("$JS.API.CONSUMER.MSG.NEXT.{name}"),
-            info_operation: format!("CONSUMER.INFO.{name}"),
+            name,
+            deleting_login: (!self.spec.acknowledges).then(|| self.spec.login.clone()),
             acked: 0,
             lagging_floor: None,
             delivered: 0,
