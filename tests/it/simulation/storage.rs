@@ -102,6 +102,8 @@ impl World {
             while !exit.contains("belongs to another database") {
                 exit = world.faults.run_process(node, world.clone().serve(node, config.clone(), ledger.clone()).boxed()).await;
                 world.note(node, &format!("exits: {exit}"));
+                // A real exit releases the lock. Here a task of the checker's session can outlive the process and keep the file open.
+                std::fs::remove_file(config.data_dir.join("LOCK")).ok();
             }
         });
     }
