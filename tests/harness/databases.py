@@ -94,7 +94,7 @@ class Postgres(Database):
         else:
             self.program("initdb", "-U", "root", "-A", "trust", "-E", "UTF8", "--locale=C", "-N", "-D", "data")
         self.start()
-        at_scope_exit(self.kill)
+        at_scope_exit(self.shut_down)
 
     def program(self, name, *arguments):
         subprocess.run([self.programs / name, *arguments], check=True, user=POSTGRES_USER, cwd=self.folder, stdout=subprocess.DEVNULL)
@@ -105,6 +105,14 @@ class Postgres(Database):
         with open(self.folder / "log", "a") as log:
             self.process = spawn(command, user=POSTGRES_USER, cwd=self.folder, stderr=log, start_new_session=True)
         self.connection = connected(self.connect)
+
+    def shut_down(self):
+        """An immediate shutdown. A kill would leak shared memory segments, of which a machine has only 4,096."""
+        self.process.send_signal(signal.SIGQUIT)
+        try:
+            self.process.wait(timeout=10)
+        except subprocess.TimeoutExpired:
+            self.kill()
 
     def kill(self):
         """Every process of the server has a session of its own."""
