@@ -9,7 +9,8 @@ use crate::format::{epoch_members, with_epoch_strings};
 use crate::query;
 use crate::rows::find;
 use actix_web::http::header::{ACCEPT, CACHE_CONTROL, ContentEncoding, HeaderName, HeaderValue, SEC_WEBSOCKET_VERSION, UPGRADE};
-use actix_web::{HttpRequest, HttpResponse, ResponseError, web};
+use actix_web::http::{Method, StatusCode};
+use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, ResponseError, web};
 use arrow::array::RecordBatch;
 use arrow::temporal_conversions::timestamp_ms_to_datetime;
 use bytes::Bytes;
@@ -32,6 +33,7 @@ const DEFINITION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ROWS_PER_EVENT: usize = 1000;
 /// Sent by a browser when it reconnects.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+const EVENT_STREAM: &str = "text/event-stream";
 const DATA_PREFIX: &[u8] = b"data: ";
 
 /// `GET /v1/views/{name}/changes?from=snapshot|now|<epoch>`.
@@ -47,15 +49,49 @@ pub(crate) async fn get(
     payload: web::Payload,
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
-    let mut pairs = query::pairs(&crate::database::other_parameters(&request))?;
+    open(&request, &path, payload, &app).await.or_else(|failure| {
+        let is_transient = matches!(failure.status_code(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
+        if is_transient && is_event_source(&request) { Ok(ended_stream(&request, &failure)) } else { Err(failure) }
+    })
+}
+
+/// Whether a request has the headers of a browser's `EventSource`, or of a client that resumes like one.
+fn is_event_source(request: &HttpRequest) -> bool {
+    let has = |name: HeaderName, value: &str| request.headers().get(name).is_some_and(|given| given == value);
+    request.method() == Method::GET
+        && has(ACCEPT, EVENT_STREAM)
+        && (has(CACHE_CONTROL, "no-cache") || request.headers().contains_key(LAST_EVENT_ID))
+}
+
+/// A stream of one `end` event. `EventSource` reconnects when a stream ends, but never after an error status.
+fn ended_stream(request: &HttpRequest, failure: &HttpError) -> HttpResponse {
+    tracing::warn!(error = %failure.error, code = failure.error.sqlstate().0, "a change feed could not be opened");
+    // By the HTML standard, a stream's first event clears the client's position unless it has an ID.
+    let position = request.headers().get(LAST_EVENT_ID).and_then(|id| epoch(id.to_str().ok()?));
+    stream_response().force_close().body(event("end", position, failure.to_json()))
+}
+
+fn stream_response() -> HttpResponseBuilder {
+    let mut response = HttpResponse::Ok();
+    response
+        .content_type(EVENT_STREAM)
+        .insert_header((CACHE_CONTROL, "no-store"))
+        // Keep compressors and proxies from buffering events.
+        .insert_header(ContentEncoding::Identity)
+        .insert_header(("X-Accel-Buffering", "no"));
+    response
+}
+
+async fn open(request: &HttpRequest, name: &str, payload: web::Payload, app: &HttpState) -> Result<HttpResponse, HttpError> {
+    let mut pairs = query::pairs(&crate::database::other_parameters(request))?;
     let asked = query::take(&mut pairs, "from")?;
     let last = query::take(&mut pairs, "last_event_id")?;
     query::take(&mut pairs, "ticket")?;
     query::none_left(&pairs)?;
     let last = request.headers().get(LAST_EVENT_ID).and_then(|v| v.to_str().ok()).map(str::to_owned).or(last).filter(|id| !id.is_empty());
-    let relation = find(&app.catalog(&request), &path)?;
+    let relation = find(&app.catalog(request), name)?;
     let slot = app.admit().await?;
-    let session = app.session(&request, None, vec![])?;
+    let session = app.session(request, None, vec![])?;
     let (mut from, mut begins_again) = (from(asked.as_deref())?, false);
     if let Some(id) = &last {
         from = FeedFrom::After(epoch(id).ok_or_else(|| HttpError::bad_request(format!("\"{id}\" is not a valid event ID")))?);
@@ -75,24 +111,18 @@ pub(crate) async fn get(
     let task = AbortOnDrop(spawn::task("http changes", events(feed.0, feed.1, sender)));
     // Other upgrades, such as h2c, may be ignored.
     if request.headers().get_all(UPGRADE).any(|to| to.to_str().is_ok_and(|to| to.to_lowercase().contains("websocket"))) {
-        return socket(&request, payload, receiver, task);
+        return socket(request, payload, receiver, task);
     }
     if let Some(accept) = request.headers().get(ACCEPT).and_then(|v| v.to_str().ok())
-        && !["text/event-stream", "text/*", "*/*"].iter().any(|known| accept.contains(known))
+        && ![EVENT_STREAM, "text/*", "*/*"].iter().any(|known| accept.contains(known))
     {
         let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("changes are not offered as \"{accept}\""));
-        let failure = HttpError { status: Some(actix_web::http::StatusCode::NOT_ACCEPTABLE), ..error.into() };
+        let failure = HttpError { status: Some(StatusCode::NOT_ACCEPTABLE), ..error.into() };
         return Err(failure.with_hint("Use text/event-stream, or a WebSocket."));
     }
-    Ok(HttpResponse::Ok()
-        .content_type("text/event-stream")
-        .insert_header((CACHE_CONTROL, "no-store"))
-        // Keep compressors and proxies from buffering events.
-        .insert_header(ContentEncoding::Identity)
-        .insert_header(("X-Accel-Buffering", "no"))
-        .streaming(futures::stream::unfold((receiver, task), |(mut receiver, task)| async move {
-            receiver.recv().await.map(|event| (Ok::<_, Error>(event), (receiver, task)))
-        })))
+    Ok(stream_response().streaming(futures::stream::unfold((receiver, task), |(mut receiver, task)| async move {
+        receiver.recv().await.map(|event| (Ok::<_, Error>(event), (receiver, task)))
+    })))
 }
 
 fn from(asked: Option<&str>) -> Result<FeedFrom, HttpError> {
@@ -242,7 +272,7 @@ fn socket(
 ) -> Result<HttpResponse, HttpError> {
     if request.headers().get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version != "13") {
         let mut refusal = HttpError::bad_request("only version 13 of WebSockets is spoken").error_response();
-        *refusal.status_mut() = actix_web::http::StatusCode::UPGRADE_REQUIRED;
+        *refusal.status_mut() = StatusCode::UPGRADE_REQUIRED;
         refusal.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         return Ok(refusal);
     }
