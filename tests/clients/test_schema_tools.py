@@ -93,7 +93,7 @@ def test_active_record(target, tmp_path):
     if "eddyline" in target.rows("SELECT version()")[0][0]:
         # Its built-in extensions are always installed.
         line = '  enable_extension "{}"\n'.format
-        expected = expected.replace(line("pgcrypto"), line("eddyline") + line("pgcrypto"))
+        expected = expected.replace(line("pgcrypto"), line("eddyline") + line("pg_stat_statements") + line("pgcrypto"))
         expected = expected.replace(line("uuid-ossp"), line("uuid-ossp") + line("vector"))
     assert project.run("ruby", "application.rb", "write").count(": migrated") == 2
     assert (project.folder / "schema.rb").read_text() == expected

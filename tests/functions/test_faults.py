@@ -191,6 +191,8 @@ def test_a_function_server(server):
     server.expect(HEALTH, [("healthy", "")])
 
     flight.process.send_signal(signal.SIGSTOP)
+    # Its threads can answer until one of them has handled the signal.
+    os.waitpid(flight.process.pid, os.WUNTRACED)
     server.run("UPDATE t SET x = 2 WHERE id = 0")
     server.expect(HEALTH, STALLED)
     flight.process.send_signal(signal.SIGCONT)
