@@ -3,7 +3,7 @@
 //! The first meta node bootstraps the cluster if its data directory is empty and the object store has no owner. All others join; a node that
 //! lost its disk joins as a new one. Bootstrapping marks the store, so a new cluster never starts over the files of another.
 
-use super::ownership::{mark, marks, take_over};
+use super::ownership::{mark, marks, take_over, wait_for_marks};
 use super::restore::{check_backup, restore, warn_if_ignored};
 use crate::config::{ClusterConfig, Config};
 use anyhow::{Context, Result, anyhow, bail};
@@ -74,7 +74,7 @@ impl NodeIdentity {
     ) -> Result<Self> {
         let file = all.data_dir.join(FILE);
         let key = all.secret_key.clone();
-        let marked = marks(objects).await.map_err(super::plain)?;
+        let marked = wait_for_marks(objects).await.map_err(super::plain)?;
         if let Ok(text) = std::fs::read_to_string(&file) {
             let damaged = || anyhow!("{} is damaged; with an empty data directory the node joins as a new one", file.display());
             let stored: IdentityFile = toml::from_str(&text).map_err(|_| damaged())?;
@@ -127,7 +127,7 @@ impl NodeIdentity {
     ) -> Result<(u64, NodeId)> {
         let deadline = clock::now() + wait;
         loop {
-            let cluster = match marks(objects).await.map_err(super::plain)?.as_slice() {
+            let cluster = match wait_for_marks(objects).await.map_err(super::plain)?.as_slice() {
                 [cluster] => *cluster,
                 // A restore adds its mark before it removes the old one.
                 _ if clock::now() < deadline => {

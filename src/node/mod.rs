@@ -33,7 +33,6 @@ use eddyline_protocol::control::StatsByJob;
 use eddyline_protocol::node::NodeRole;
 use eddyline_rpc::{ClusterTls, RpcTransport};
 use eddyline_session::Frontend;
-use eddyline_types::SqlState;
 use std::fs::DirBuilder;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
@@ -243,9 +242,7 @@ async fn require_authentication(config: &Config, frontend: &Frontend, addresses:
 async fn probe(objects: &ObjectStorage) -> Result<()> {
     match clock::timeout(STORE_PROBE, objects.probe()).await {
         Some(Ok(())) => Ok(()),
-        Some(Err(error)) if ![SqlState::IO_ERROR, SqlState::DISK_FULL, SqlState::CANNOT_CONNECT_NOW].contains(&error.sqlstate()) => {
-            Err(anyhow!("the object store cannot be used: {error}"))
-        }
+        Some(Err(error)) if !ownership::is_outage(&error) => Err(anyhow!("the object store cannot be used: {error}")),
         Some(Err(error)) => {
             tracing::warn!(%error, "the object store is unavailable; jobs will wait for it");
             Ok(())
