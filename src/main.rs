@@ -151,7 +151,17 @@ fn serve(flags: &Flags) -> ExitCode {
         Err(error) => return report_usage_error(&error),
     };
     runtime.block_on(async {
-        let node = match Node::start(config).await {
+        // Startup can wait for long, and PID 1 ignores a signal that it does not handle.
+        let mut signal = std::pin::pin!(eddyline::wait_for_signal());
+        let started = tokio::select! {
+            biased;
+            () = &mut signal => {
+                eprintln!("eddyline: stopped by a signal during startup");
+                std::process::exit(0);
+            }
+            started = Node::start(config) => started,
+        };
+        let node = match started {
             Ok(node) => node,
             Err(error) => {
                 eprintln!("eddyline: {error}");
@@ -160,7 +170,7 @@ fn serve(flags: &Flags) -> ExitCode {
         };
         node.greet();
         let halted = tokio::select! {
-            () = eddyline::wait_for_signal() => None,
+            () = signal => None,
             error = node.halted() => Some(error),
         };
         if let Some(error) = &halted {

@@ -3,7 +3,8 @@
 //! The first meta node bootstraps the cluster if its data directory is empty and the object store has no owner. All others join; a node that
 //! lost its disk joins as a new one. Bootstrapping marks the store, so a new cluster never starts over the files of another.
 
-use super::ownership::{mark, marks, take_over, wait_for_marks};
+use super::outage::wait_for_store;
+use super::ownership::{mark, marks, take_over};
 use super::restore::{check_backup, restore, warn_if_ignored};
 use crate::config::{ClusterConfig, Config};
 use anyhow::{Context, Result, anyhow, bail};
@@ -74,7 +75,7 @@ impl NodeIdentity {
     ) -> Result<Self> {
         let file = all.data_dir.join(FILE);
         let key = all.secret_key.clone();
-        let marked = wait_for_marks(objects).await.map_err(super::plain)?;
+        let marked = wait_for_store(|| marks(objects)).await.map_err(super::plain)?;
         if let Ok(text) = std::fs::read_to_string(&file) {
             let damaged = || anyhow!("{} is damaged; with an empty data directory the node joins as a new one", file.display());
             let stored: IdentityFile = toml::from_str(&text).map_err(|_| damaged())?;
@@ -127,7 +128,7 @@ impl NodeIdentity {
     ) -> Result<(u64, NodeId)> {
         let deadline = clock::now() + wait;
         loop {
-            let cluster = match wait_for_marks(objects).await.map_err(super::plain)?.as_slice() {
+            let cluster = match wait_for_store(|| marks(objects)).await.map_err(super::plain)?.as_slice() {
                 [cluster] => *cluster,
                 // A restore adds its mark before it removes the old one.
                 _ if clock::now() < deadline => {
@@ -194,7 +195,7 @@ impl NodeIdentity {
         if node != self.node {
             bail!("the first node of a cluster is number 1, not {node}");
         }
-        mark(objects, self.cluster, &[]).await.map_err(super::plain)?;
+        wait_for_store(|| mark(objects, self.cluster, &[])).await.map_err(super::plain)?;
         if self.restores.take().is_some() {
             self.store()?;
         }

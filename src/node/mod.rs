@@ -13,6 +13,7 @@ mod identity;
 mod locks;
 mod memory;
 mod migration;
+mod outage;
 mod ownership;
 mod restore;
 mod retention;
@@ -39,8 +40,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// Timeout of the object store probe at startup.
-const STORE_PROBE: Duration = Duration::from_secs(10);
 /// The longest wait of a session for a commit.
 const COMMIT_WAIT: Duration = Duration::from_secs(300);
 /// How long startup waits for jobs to recover before it accepts clients.
@@ -106,7 +105,7 @@ impl Node {
         let open = if config.read_only { ObjectStorage::open_to_read } else { ObjectStorage::open };
         let objects = open(&config.store_url).map_err(plain)?;
         if !config.read_only {
-            probe(&objects).await?;
+            outage::probe(&objects).await?;
         }
         if config.restore.is_some() {
             restore::check_ports(&config)?;
@@ -115,7 +114,7 @@ impl Node {
         let meta = core.meta.clone();
         let stop = core.stop.clone();
         spawn::task("metrics-upkeep", async move {
-            while eddyline_env::clock::timeout(METRICS_UPKEEP_INTERVAL, stop.cancelled()).await.is_none() {
+            while clock::timeout(METRICS_UPKEEP_INTERVAL, stop.cancelled()).await.is_none() {
                 let catalog = meta.catalog();
                 eddyline_env::metrics::run_upkeep(|job| catalog.jobs.contains_key(&eddyline_types::JobId(job)));
             }
@@ -236,20 +235,4 @@ async fn require_authentication(config: &Config, frontend: &Frontend, addresses:
         return Ok(());
     }
     Err(anyhow!("{open} can be reached from other machines without authentication: set EDDYLINE_ROOT_PASSWORD, or pass --allow-anybody"))
-}
-
-/// Fails if the store rejects requests. If it is only unavailable, the node starts and its jobs wait.
-async fn probe(objects: &ObjectStorage) -> Result<()> {
-    match clock::timeout(STORE_PROBE, objects.probe()).await {
-        Some(Ok(())) => Ok(()),
-        Some(Err(error)) if !ownership::is_outage(&error) => Err(anyhow!("the object store cannot be used: {error}")),
-        Some(Err(error)) => {
-            tracing::warn!(%error, "the object store is unavailable; jobs will wait for it");
-            Ok(())
-        }
-        None => {
-            tracing::warn!("the object store did not respond within {STORE_PROBE:?}; jobs will wait for it");
-            Ok(())
-        }
-    }
 }

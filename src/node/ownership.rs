@@ -70,22 +70,6 @@ pub(super) async fn marks(objects: &ObjectStorage) -> Result<Vec<u64>> {
     with_retries(|| numbers(objects, OWNER_FOLDER)).await
 }
 
-/// The same, waiting out an outage: a node cannot join its cluster before it has read the mark.
-pub(super) async fn wait_for_marks(objects: &ObjectStorage) -> Result<Vec<u64>> {
-    loop {
-        match marks(objects).await {
-            Err(error) if is_outage(&error) => tracing::warn!(%error, "waiting for the object store before joining the cluster"),
-            done => return done,
-        }
-        clock::sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// Whether a store's error may pass without a change of configuration, unlike a rejected login or a missing bucket.
-pub(super) fn is_outage(error: &Error) -> bool {
-    [SqlState::IO_ERROR, SqlState::DISK_FULL, SqlState::CANNOT_CONNECT_NOW].contains(&error.sqlstate())
-}
-
 /// Marks a store in place of `predecessors`.
 pub(super) async fn mark(objects: &ObjectStorage, owner: u64, predecessors: &[u64]) -> Result<()> {
     with_retries(|| replace(objects, OWNER_FOLDER, owner, predecessors)).await?;

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import Cluster, connect, texts, until
+from harness.bucket import failure
 
 
 @pytest.mark.nightly
@@ -35,3 +36,42 @@ def test_a_node_exits_if_its_login_is_rejected(tmp_path, bucket, capfd):
     with pytest.raises(AssertionError, match="ended before it was ready"):
         Cluster(tmp_path, ["all-0"], EDDYLINE_STORE_URL=bucket.url)
     assert "permission denied" in capfd.readouterr().err
+
+
+@pytest.mark.timeout(120)
+@pytest.mark.parametrize(("status", "code"), [(400, "ExpiredToken"), (400, "AuthorizationHeaderMalformed"), (301, "PermanentRedirect")])
+def test_a_node_exits_if_its_requests_are_rejected(tmp_path, bucket, capfd, status, code):
+    bucket.refusal = lambda: failure(status, code)
+    with pytest.raises(AssertionError, match="ended before it was ready"):
+        Cluster(tmp_path, ["all-0"], EDDYLINE_STORE_URL=bucket.url)
+    assert code in capfd.readouterr().err
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("status", "code"), [(503, "ServiceUnavailable"), (400, "RequestTimeout")])
+def test_a_new_cluster_waits_until_writes_succeed(tmp_path, bucket, monkeypatch, capfd, status, code):
+    monkeypatch.setenv("TESTED_LOG", "warn")
+    respond = bucket.respond
+
+    def fail_writes(method, *request):
+        if any("before joining the cluster" in line and code in line for line in capfd.readouterr().err.splitlines()):
+            bucket.respond = respond
+        return failure(status, code) if method == "PUT" else respond(method, *request)
+
+    bucket.respond = fail_writes
+    cluster = Cluster(tmp_path, ["all-0"], EDDYLINE_STORE_URL=bucket.url)
+    with connect(cluster.url("all-0")) as client:
+        client.execute("CREATE TABLE t AS SELECT 1 AS n")
+        assert texts(client, "SELECT n FROM t") == [("1",)]
+
+
+def test_a_waiting_node_handles_sigterm(tmp_path, bucket):
+    cluster = Cluster(tmp_path, ["all-0"], EDDYLINE_STORE_URL=bucket.url)
+    cluster.stop("all-0")
+    bucket.is_down = True
+    bucket.requests.clear()
+    with ThreadPoolExecutor() as pool:
+        starting = pool.submit(cluster.start, "all-0")
+        until(lambda: any(key.startswith("probe/") for _, key in bucket.requests), True)
+        cluster.stop("all-0")
+        assert "ended before it was ready" in str(starting.exception())
