@@ -67,7 +67,8 @@ impl RedisAddress {
     }
 
     fn failure(&self, reason: impl std::fmt::Display) -> Error {
-        Error::new(ErrorKind::Unavailable, SqlState("08006"), format!("Redis at {}: {reason}", self.nodes[0].addr()))
+        let addresses = Vec::from_iter(self.nodes.iter().map(|node| node.addr().to_string())).join(", ");
+        Error::new(ErrorKind::Unavailable, SqlState("08006"), format!("Redis at {addresses}: {reason}"))
     }
 
     async fn reply<T>(&self, request: impl Future<Output = RedisResult<T>>) -> Result<T> {
