@@ -21,8 +21,8 @@ const MAX_HOLD: Duration = Duration::from_secs(30);
 const DESCRIBE_ATTEMPTS: usize = 4;
 const IMPORT_RETRY: Duration = Duration::from_secs(5);
 
-/// A statement in flight, with its start.
-pub(super) struct RunningMigration(TableMigration, clock::Instant, OwnedTask<Result<()>>);
+/// A statement in flight. Its task measures the duration, because after an outage the result is collected long after the end.
+pub(super) struct RunningMigration(TableMigration, OwnedTask<(Result<()>, Duration)>);
 
 /// The state of `auto.import.schema`.
 #[derive(Default)]
@@ -34,8 +34,8 @@ pub(super) struct TableImports {
     running: Option<(TableName, OwnedTask<Result<()>>)>,
 }
 
-fn result_of(task: &mut OwnedTask<Result<()>>) -> Option<Result<()>> {
-    Some((&mut task.0).now_or_never()?.unwrap_or_else(|e| Err(eddyline_types::Error::internal(format!("a statement ended: {e}")))))
+fn result_of<T>(task: &mut OwnedTask<T>) -> Option<Result<T>> {
+    Some((&mut task.0).now_or_never()?.map_err(|e| eddyline_types::Error::internal(format!("a statement ended: {e}"))))
 }
 
 fn has_partition(definition: &UpstreamTable, layout: &PacketLayout) -> bool {
@@ -159,9 +159,10 @@ impl<D: CdcDatabase> CdcReader<D> {
             if self.context.catalog.has_changed().unwrap_or(false) {
                 self.read_catalog()?;
             }
-            self.migrations.retain(|id, RunningMigration(migration, began, task)| {
-                let Some(result) = result_of(task) else { return true };
-                self.tables.get_mut(id).into_iter().for_each(|table| table.finish_migration(migration, result.clone(), began.elapsed()));
+            self.migrations.retain(|id, RunningMigration(migration, task)| {
+                let Some(ended) = result_of(task) else { return true };
+                let (result, duration) = ended.unwrap_or_else(|error| (Err(error), Duration::ZERO));
+                self.tables.get_mut(id).into_iter().for_each(|table| table.finish_migration(migration, result.clone(), duration));
                 false
             });
             self.start_migration().await?;
@@ -204,8 +205,11 @@ impl<D: CdcDatabase> CdcReader<D> {
         let id = table.id;
         let host = self.context.host.clone();
         let planned = migration.clone();
-        let task = spawn::task("migration of a captured table", async move { host.migrate(table, planned).await });
-        self.migrations.insert(id, RunningMigration(migration, clock::now(), OwnedTask(task)));
+        let task = spawn::task("migration of a captured table", async move {
+            let began = clock::now();
+            (host.migrate(table, planned).await, began.elapsed())
+        });
+        self.migrations.insert(id, RunningMigration(migration, OwnedTask(task)));
         Ok(())
     }
 
@@ -217,7 +221,7 @@ impl<D: CdcDatabase> CdcReader<D> {
             self.tables.values().filter(|table| !table.options.has_events && !table.mode.is_staged).map(|table| table.name.clone()),
         );
         if let Some((name, result)) = imports.running.as_mut().and_then(|(name, task)| Some((name.clone(), result_of(task)?))) {
-            let error = result.err().map(|error| format!("table {name} is not imported: {}", with_hint(&error)));
+            let error = result.unwrap_or_else(Err).err().map(|error| format!("table {name} is not imported: {}", with_hint(&error)));
             imports.attempts.insert(name, (clock::now(), error));
             imports.running = None;
         }
