@@ -4,6 +4,7 @@ import pytest
 
 from harness import until
 from harness.databases import RedisCluster
+from harness.processes import free_port
 
 pytestmark = pytest.mark.cluster_nightly
 
@@ -70,3 +71,12 @@ def test_a_file_sink_with_restricted_and_rotated_keys(server, bucket):
     assert "exactly_once = 'false'" in server.refusal(sink("blind"))[1]
     server.run(sink("blind", ", exactly_once = 'false'"))
     until(lambda: files("blind"), 2)
+
+
+def test_an_error_names_every_listed_redis_node(server):
+    nodes = [f"127.0.0.1:{free_port()}" for _ in range(2)]
+    urls = ",".join(f"redis://:hidden@{node}" for node in nodes)
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, n INT)")
+    _, message = server.refusal(f"CREATE SINK s FROM t WITH (connector = 'redis', redis.url = '{urls}', primary_key = 'id') {TEMPLATE}")
+    assert ", ".join(nodes) in message
+    assert "hidden" not in message

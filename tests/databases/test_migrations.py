@@ -269,3 +269,18 @@ def test_a_table_that_was_briefly_a_partition_is_copied_again(postgres, server):
     postgres.run("ALTER TABLE parent ATTACH PARTITION t DEFAULT", "INSERT INTO t VALUES (1)", "ALTER TABLE parent DETACH PARTITION t")
     server.restart()
     server.follows(postgres, "SELECT id FROM t UNION ALL SELECT -id FROM parent")
+
+
+@pytest.mark.nightly
+def test_an_outage_does_not_add_to_the_retry_delay_of_a_migration(mysql, server):
+    mysql.run("CREATE TABLE t (id INT, amount INT)", "INSERT INTO t VALUES (1, 7)")
+    server.run(mysql.source())
+    server.capture("t")
+    mysql.run(retype(mysql, "amount", "TEXT"))
+    # The kill races with the migration, which may win on an idle machine.
+    server.expect("SELECT status = 'snapshot' OR (SELECT pg_typeof(amount)::text FROM t) = 'text' FROM eddy_catalog.cdc_tables", [("t",)])
+    mysql.kill()
+    # Counted as the statement's duration, this would give the longest delay, a minute.
+    time.sleep(15)
+    mysql.start()
+    until(lambda: server.rows("SELECT pg_typeof(amount), amount FROM t"), [("text", "7")], seconds=55)
