@@ -37,6 +37,10 @@ impl MetaClient for RaftMetaClient {
         self.meta.catalog()
     }
 
+    fn store_version(&self) -> u64 {
+        self.meta.version().id
+    }
+
     fn frontiers(&self) -> Arc<Frontiers> {
         self.meta.frontiers()
     }

@@ -19,6 +19,9 @@ pub trait MetaClient: Send + Sync + 'static {
     /// The current catalog.
     fn catalog(&self) -> Arc<Catalog>;
 
+    /// The ID of the newest committed store version, which this node may not have installed yet.
+    fn store_version(&self) -> u64;
+
     /// Waits for recent DDL from other frontends. Returns false if there are no other frontends.
     async fn catch_up(&self) -> bool {
         false

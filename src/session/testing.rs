@@ -56,6 +56,10 @@ impl FakeClusterState {
 
 #[async_trait]
 impl MetaClient for FakeCluster {
+    fn store_version(&self) -> u64 {
+        self.store.snapshot().version().id
+    }
+
     fn catalog(&self) -> Arc<Catalog> {
         self.state.lock().catalog.clone()
     }

@@ -42,6 +42,17 @@ def test_a_replacement_in_the_background_survives_a_kill(server):
     assert server.rows("SELECT * FROM n") == [(str(ROWS),)]
 
 
+@pytest.mark.parametrize("isolation", ["read committed", "repeatable read"])
+def test_a_dependent_has_the_new_rows_after_wait(server, isolation):
+    server.run("CREATE TABLE t AS SELECT generate_series(1, 10) AS id")
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT id FROM t", "CREATE MATERIALIZED VIEW n AS SELECT count(*) FROM v")
+    server.run("SET background_ddl = on", f"SET default_transaction_isolation = '{isolation}'")
+    for count in range(5):
+        server.run(f"CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT id FROM t WHERE id <= {count}", "WAIT", "BEGIN")
+        assert server.rows("SELECT * FROM n") == [(str(count),)]
+        server.run("COMMIT")
+
+
 def test_a_cancelled_replacement_leaves_the_old_view(server):
     server.run(
         TABLE,

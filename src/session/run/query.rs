@@ -178,12 +178,9 @@ async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshn
     if freshness == ReadFreshness::Committed && CommitLevel::of(session) == CommitLevel::Visible {
         Box::pin(settle_asynchronous(&session.frontend, |_| true, cancel)).await?;
     }
-    let mut point = session.frontend.serving().pin_in(&StoredView(&session.view), reads, freshness)?;
-    while is_before_swap(&point, reads)? {
-        cancel.check()?;
-        eddyline_env::clock::sleep(std::time::Duration::from_millis(1)).await;
-        point = session.frontend.serving().pin_in(&StoredView(&session.view), reads, freshness)?;
-    }
+    let (frontend, view) = (&session.frontend, StoredView(&session.view));
+    let point = pin_installed(frontend, || frontend.serving().pin_in(&view, reads, freshness), cancel).await?;
+    check_not_replaced(&point, reads)?;
     // A pooled connection outlives the relations that it reads.
     if session.seen.len() > 2 * point.catalog().relations.len() && !session.transaction.is_open() {
         session.seen.retain(|job, _| point.catalog().relations.contains_key(&ObjectId::from(*job)));
@@ -205,17 +202,38 @@ async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshn
     Ok(point.with_changes(session.transaction.changes().clone()))
 }
 
-/// Whether the catalog shows a swap whose commit the store has not installed yet.
+/// Pins a point that has the rows of every commit in its catalog. Meta publishes a catalog just before the store installs its version.
+pub(crate) async fn pin_installed(
+    frontend: &crate::Frontend,
+    pin: impl Fn() -> Result<ReadPoint>,
+    cancel: &CancelToken,
+) -> Result<ReadPoint> {
+    let mut awaited_catalog = None;
+    loop {
+        let point = pin()?;
+        let (catalog, committed) = (point.catalog().version, frontend.coordinator().store_version());
+        if point.snapshot().version().id >= committed || awaited_catalog == Some(catalog) {
+            return Ok(point);
+        }
+        drop(point);
+        let installed = async {
+            frontend.serving().store().wait_for(committed).await;
+            Ok(())
+        };
+        Box::pin(cancel.race(installed)).await?;
+        awaited_catalog = Some(catalog);
+    }
+}
+
 /// Fails if a replaced relation is read beside a dependent that already has the rows of its successor.
-fn is_before_swap(point: &ReadPoint, reads: &[ObjectId]) -> Result<bool> {
+fn check_not_replaced(point: &ReadPoint, reads: &[ObjectId]) -> Result<()> {
     let catalog = point.catalog();
     if let Some(old) = reads.iter().find_map(|id| catalog.replaced.get(id))
         && catalog.with_dependents([old.successor]).iter().any(|id| reads.contains(id) && catalog.jobs.contains_key(&(*id).into()))
     {
         return Err(eddyline_serving::write::rows::altered(&old.relation));
     }
-    let is_read = |id: &ObjectId| reads.contains(id) && catalog.relations.contains_key(id);
-    Ok(catalog.replaced.values().any(|old| is_read(&old.successor) && point.committed(old.successor) < old.epoch))
+    Ok(())
 }
 
 /// Whether a view is read over a table that the block has changed.

@@ -46,7 +46,9 @@ pub(crate) async fn snapshot(session: &mut Session, reads: &[ObjectId], cancel: 
     if session.transaction.snapshot.is_none() {
         settle_asynchronous(&session.frontend, |_| true, cancel).await?;
         // One version of the store is consistent for all relations.
-        session.transaction.snapshot = Some(session.frontend.serving().pin(&[], ReadFreshness::Committed)?.frozen());
+        let frontend = &session.frontend;
+        let point = crate::run::query::pin_installed(frontend, || frontend.serving().pin(&[], ReadFreshness::Committed), cancel).await?;
+        session.transaction.snapshot = Some(point.frozen());
         session.transaction.read_log = (session.transaction.isolation == IsolationLevel::Serializable).then(Default::default);
     }
     let transaction = &session.transaction;
