@@ -33,7 +33,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// A vector index segment is limited to the state memory divided by this. Its writer holds two segments during a rebuild.
 const SEGMENT_SHARE: u64 = 4;
@@ -63,6 +63,8 @@ impl BuildPlan {
 struct StartedShard {
     entry: Arc<ShardEntry>,
     ready: oneshot::Receiver<()>,
+    /// Stops the shard if the build ends before the shard is ready. It may not be registered yet, so a reset would miss it.
+    stop_on_drop: DropGuard,
 }
 
 fn reset_during_build() -> Error {
@@ -85,7 +87,7 @@ impl ShardRegistry {
                 return Err(error);
             }
         };
-        for StartedShard { entry, ready } in started {
+        for StartedShard { entry, ready, stop_on_drop } in started {
             if ready.await.is_err() {
                 entry.ended.cancelled().await;
                 let error = match entry.failure.lock().take() {
@@ -95,6 +97,7 @@ impl ShardRegistry {
                 self.abort_build(&ids, attempt).await;
                 return Err(error);
             }
+            stop_on_drop.disarm();
         }
         let failed = {
             let mut registry = self.entries();
@@ -203,7 +206,6 @@ impl ShardRegistry {
                 };
                 let mut registry = self.entries();
                 if !registry.is_built_by(build.job.id, plan.attempt) {
-                    shards.iter().for_each(|s| s.entry.stop.cancel());
                     return Err(reset_during_build());
                 }
                 registry.fragments.insert(fragment.id, entry);
@@ -311,16 +313,7 @@ impl ShardRegistry {
             (ShardInput::Source(input), FragmentHead::Source { relation, .. }) => Some((*relation, input.stats.clone())),
             _ => None,
         };
-        if dml.is_some() {
-            let catalog = self.config().catalog.borrow().clone();
-            self.entries().note_tenure(build, &catalog);
-        }
-        if let Some(port) = dml
-            && let Some(entry) = self.entries().jobs.get_mut(&job.id)
-        {
-            // All statements of a table go through its first shard: that keeps their order, and routing is cheap.
-            entry.dml.get_or_insert(port);
-        }
+        self.admit_shard(build, plan.attempt, dml)?;
         let mut tables: BTreeMap<TableId, Arc<TableDesc>> = graph.tables.iter().map(|t| (t.id, Arc::new(t.clone()))).collect();
         if let Some(table) = fragment.head.upstream_table() {
             tables.extend(plan.upstream.get(&table).map(|t| (table, t.clone())));
@@ -386,7 +379,20 @@ impl ShardRegistry {
         let backfilled_at = AtomicU64::new(0);
         let entry =
             ShardEntry { shard, post, is_root, stop, is_cancelled, ended, stats, arbiter, backfilled_at, failure, options, source, sink };
-        Ok(StartedShard { entry: Arc::new(entry), ready: readiness })
+        Ok(StartedShard { stop_on_drop: entry.stop.clone().drop_guard(), entry: Arc::new(entry), ready: readiness })
+    }
+
+    /// Registers a shard's DML queue, if any. Fails if the job was reset: its entry may belong to a later attempt by now.
+    fn admit_shard(&self, build: &BuildJob, attempt: u64, dml: Option<Arc<DmlQueue>>) -> Result<()> {
+        let catalog = self.config().catalog.borrow().clone();
+        let mut registry = self.entries();
+        let entry = registry.jobs.get_mut(&build.job.id).filter(|entry| entry.built_by == attempt).ok_or_else(reset_during_build)?;
+        if let Some(queue) = dml {
+            // All statements of a table go through its first shard: that keeps their order, and routing is cheap.
+            entry.dml.get_or_insert(queue);
+            registry.note_tenure(build, &catalog);
+        }
+        Ok(())
     }
 
     /// The delivery of a sink that has a target, and what it shares with the sink's operator.

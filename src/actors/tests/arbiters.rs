@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use eddyline_connect::{SourceBatch, SourceReader};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::control::{BuildJob, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, ShardPlacement};
-use eddyline_protocol::{BarrierKind, Job};
+use eddyline_protocol::{BarrierKind, Job, StoreVersion};
 use eddyline_store::Store;
 use eddyline_types::{Chunk, Epoch, Error, JobId, Result};
 use futures::FutureExt;
@@ -238,6 +238,37 @@ fn a_job_whose_build_fails_leaves_nothing() {
         node.barrier(BarrierKind::Checkpoint).await;
         node.worker.reset(vec![JOIN_VIEW]).await;
         node.jobs.retain(|j| j.id != JOIN_VIEW);
+        node.stop().await;
+    });
+}
+
+#[test]
+fn a_build_that_was_reset_does_not_take_the_writes_of_its_successor() {
+    super::runtime().block_on(async {
+        let mut node = ArbiterNode::start(harness::repeating(0, 1), ChannelBudget::default(), 4096, vec![graphs::table_job(2)]).await;
+        let (worker, mut builds) = (node.worker.clone(), Vec::new());
+        let mut version = StoreVersion::newest_format();
+        version.id += 1;
+        for attempt in [2, 3] {
+            worker.reset(node.ids()).await;
+            node.attempt = attempt;
+            let jobs = vec![BuildJob { job: node.jobs[0].clone(), state_epoch: Epoch::ZERO, generation: attempt, differences: Vec::new() }];
+            let mut request = harness::build(attempt, jobs, &mut ShardPlacement::new(), &[NODE]);
+            request.version = version.id;
+            let mut build = worker.build(request);
+            assert!(build.as_mut().now_or_never().is_none(), "the build waits for its version");
+            builds.push(build);
+        }
+        node.store.install(Arc::new(version));
+        assert!(builds.remove(0).await.is_err());
+        builds.remove(0).await.unwrap();
+        node.barrier(BarrierKind::Initial).await;
+
+        let mut write = worker.write(vec![(TABLE.into(), insert(&[(1, 2)]))]);
+        assert!(write.as_mut().now_or_never().is_none(), "the write waits for a barrier");
+        node.barrier(BarrierKind::Plain).await;
+        assert_eq!(read(&node.store, TABLE_ROWS, node.last).await, [(1, vec![2])].into());
+        assert_eq!(write.await.unwrap().jobs, [(TABLE, 3)]);
         node.stop().await;
     });
 }
