@@ -2,7 +2,8 @@
 //! Nodes are killed and partitioned while [`clients`] check invariants. When the faults stop, every client must make progress.
 //! [`storage`] has smaller clusters with more and longer storage faults.
 //!
-//! A seed gives the same faults and nearly the same history: some libraries seed their hash maps with addresses and the time.
+//! A seed gives the same faults, but not always the same interleaving: tokio seeds `select!` from a counter of the process.
+//! If a failed seed passes alone, `EDDYLINE_REPEATS=n` tries n interleavings of it.
 //! `EDDYLINE_SEED=n` runs one seed and `EDDYLINE_SEEDS=n` that many. `EDDYLINE_TRACE=1` prints all events, `EDDYLINE_LOG=info` the nodes' logs.
 
 mod clients;
@@ -149,6 +150,17 @@ fn world(seed: u64) -> Arc<SimulationHistory> {
 
 /// Runs a simulation on a new thread, whose hash maps derive from the seed.
 fn run<T: Send + 'static>(seed: u64, world: fn(u64) -> T) -> T {
+    for _ in 1..number("EDDYLINE_REPEATS").unwrap_or(1) {
+        run_once(seed, world);
+    }
+    run_once(seed, world)
+}
+
+fn number(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
+}
+
+fn run_once<T: Send + 'static>(seed: u64, world: fn(u64) -> T) -> T {
     let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(256 << 20);
     let done = thread.spawn(move || {
         let outcome = world(seed);
@@ -175,7 +187,6 @@ fn watch() {
 /// The seeds of this run. `EDDYLINE_SEED` with `EDDYLINE_SEEDS` gives a range.
 fn seeds(quick: u64, all: u64) -> std::ops::Range<u64> {
     watch();
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     match (number("EDDYLINE_SEED"), number("EDDYLINE_SEEDS")) {
         (Some(first), count) => first..first + count.unwrap_or(1),
         (None, count) => 0..count.unwrap_or(if nightly() { all } else { quick }),
