@@ -25,8 +25,6 @@ use tokio::time::Instant;
 
 /// Longest wait for a build; the executor loads state in it.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(120);
-/// A longer reset is logged and retried: no rebuild may start while old shards can still write.
-const RESET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The node id of a standalone server.
 pub(crate) const OWN_NODE: NodeId = NodeId(1);
 /// Shortest sleep, so that a deadline in the past cannot make the task spin.
@@ -46,6 +44,7 @@ impl VersionSink for eddyline_store::Store {
     }
 
     fn install(&self, version: Arc<StoreVersion>) {
+        eddyline_env::failpoint::hit("meta.install_version");
         eddyline_store::Store::install(self, version);
     }
 }
@@ -291,11 +290,7 @@ impl CoordinatorDriver {
 
     fn reset(&mut self, node: NodeId, target: BuildTarget, jobs: Vec<JobId>) {
         let Some(executor) = self.executors.get(&node).cloned() else { return };
-        let task = spawn::task("reset", async move {
-            while clock::timeout(RESET_TIMEOUT, executor.reset(jobs.clone())).await.is_none() {
-                tracing::error!(?jobs, "timed out stopping shards; retrying");
-            }
-        });
+        let task = spawn::task("reset", crate::shard_tasks::reset(executor, jobs));
         self.work.push(Box::pin(async move {
             if let Err(e) = task.await {
                 tracing::error!(error = %e, "ending shards failed");

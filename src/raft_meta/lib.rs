@@ -21,6 +21,7 @@ mod raft;
 mod replace;
 pub mod request;
 mod roles;
+mod shard_tasks;
 pub mod state;
 pub mod status;
 mod subscriptions;

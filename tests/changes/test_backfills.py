@@ -43,7 +43,8 @@ def test_a_replacement_in_the_background_survives_a_kill(server):
 
 
 @pytest.mark.parametrize("isolation", ["read committed", "repeatable read"])
-def test_a_dependent_has_the_new_rows_after_wait(server, isolation):
+def test_a_dependent_has_the_new_rows_after_wait(tmp_path, isolation):
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS="meta.install_version=sleep(50)")
     server.run("CREATE TABLE t AS SELECT generate_series(1, 10) AS id")
     server.run("CREATE MATERIALIZED VIEW v AS SELECT id FROM t", "CREATE MATERIALIZED VIEW n AS SELECT count(*) FROM v")
     server.run("SET background_ddl = on", f"SET default_transaction_isolation = '{isolation}'")

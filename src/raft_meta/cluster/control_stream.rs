@@ -6,9 +6,9 @@
 use super::leader::LeaderClient;
 use super::method;
 use crate::driver::NodeEvent;
+use crate::shard_tasks::ShardTasks;
 use async_trait::async_trait;
 use bytes::Bytes;
-use eddyline_env::spawn;
 use eddyline_protocol::control::{BuildRequest, ExecutorEvent, ShardExecutor};
 use eddyline_protocol::{Barrier, codec};
 use eddyline_rpc::{RpcStream, SendHalf};
@@ -16,7 +16,7 @@ use eddyline_types::{Error, JobId, NodeId, Result};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -78,7 +78,11 @@ impl RemoteExecutor {
         };
         let gone = || Error::unavailable("the compute node is unavailable");
         self.orders.send(order).map_err(|_| gone())?;
-        answer.await.map_err(|_| gone())?
+        tokio::select! {
+            biased;
+            answer = answer => answer.map_err(|_| gone())?,
+            () = self.orders.closed() => Err(gone()),
+        }
     }
 }
 
@@ -137,7 +141,6 @@ pub(crate) async fn serve(nodes: &mpsc::UnboundedSender<NodeEvent>, node: NodeId
         result = send_orders => result,
         result = listen => result,
     };
-    answers.lock().waiting.clear();
     let error = result.as_ref().err().cloned().unwrap_or_else(deposed);
     let _ = nodes.send(NodeEvent::Down { node, error });
     result
@@ -150,13 +153,13 @@ pub async fn follow_leader(
     executor: Arc<dyn ShardExecutor>,
     mut events: mpsc::UnboundedReceiver<ExecutorEvent>,
 ) {
-    let mut built = BTreeSet::new();
     loop {
-        match session(&leader, node, &executor, &mut events, &mut built).await {
+        let mut tasks = ShardTasks::new(executor.clone());
+        match session(&leader, node, &mut tasks, &mut events).await {
             Ok(()) => tracing::info!("the meta leader closed the control stream"),
             Err(error) => tracing::info!(%error, "lost connection to the meta leader"),
         }
-        executor.reset(std::mem::take(&mut built).into_iter().collect()).await;
+        tasks.stop().await;
         // Discard the events of stopped shards.
         while events.try_recv().is_ok() {}
     }
@@ -165,34 +168,25 @@ pub async fn follow_leader(
 async fn session(
     leader: &LeaderClient,
     node: NodeId,
-    executor: &Arc<dyn ShardExecutor>,
+    tasks: &mut ShardTasks,
     events: &mut mpsc::UnboundedReceiver<ExecutorEvent>,
-    built: &mut BTreeSet<JobId>,
 ) -> Result<()> {
     let mut stream = leader.open(method::CONTROL_STREAM, codec::encode(&node)?.into(), FIND_LEADER_TIMEOUT).await?;
     tracing::info!(%node, "connected to the meta leader");
     let codec_version = stream.codec;
     let (sending, mut receiving) = stream.split();
     let (done, mut answers) = mpsc::unbounded_channel();
+    let respond = |id| {
+        let done = done.clone();
+        move |result: Result<()>| drop(done.send(ControlResponse::Done { id, error: result.err() }))
+    };
     let obey = async {
         while let Some(order) = next(&mut receiving).await? {
-            let (executor, done) = (executor.clone(), done.clone());
             match order {
-                ControlRequest::Build { id, build } => {
-                    built.extend(build.jobs.iter().map(|j| j.job.id));
-                    spawn::task("build", async move {
-                        let error = executor.build(build).await.err();
-                        let _ = done.send(ControlResponse::Done { id, error });
-                    });
-                }
-                ControlRequest::Inject { attempt, jobs, barrier } => executor.inject(attempt, jobs.into(), barrier),
-                ControlRequest::CancelJobs { jobs } => executor.cancel_jobs(&jobs),
-                ControlRequest::Reset { id, jobs } => {
-                    spawn::task("reset", async move {
-                        executor.reset(jobs).await;
-                        let _ = done.send(ControlResponse::Done { id, error: None });
-                    });
-                }
+                ControlRequest::Build { id, build } => tasks.build(build, respond(id)),
+                ControlRequest::Inject { attempt, jobs, barrier } => tasks.executor.inject(attempt, jobs.into(), barrier),
+                ControlRequest::CancelJobs { jobs } => tasks.executor.cancel_jobs(&jobs),
+                ControlRequest::Reset { id, jobs } => tasks.reset(jobs, respond(id)),
             }
         }
         Ok(())
