@@ -4,6 +4,7 @@ import base64
 import binascii
 import contextlib
 import json
+import re
 import socket
 import socketserver
 import subprocess
@@ -148,15 +149,34 @@ def test_drop_leaves_no_consumer(server, more):
     assert notices == []
 
 
-class DropFirstAck(socketserver.StreamRequestHandler):
+class LossyProxy(socketserver.ThreadingTCPServer):
+    """Drops the first command that matches a pattern."""
+
+    daemon_threads = True
+
+    def __init__(self, nats, pattern):
+        super().__init__(("127.0.0.1", 0), LossyConnection)
+        self.target, self.pattern, self.dropped = nats.port, pattern, False
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def __exit__(self, *_):
+        self.shutdown()
+        self.server_close()
+
+    def route(self, statement):
+        return statement.replace(str(self.target), str(self.server_address[1]))
+
+
+class LossyConnection(socketserver.StreamRequestHandler):
     def handle(self):
         with socket.create_connection(("127.0.0.1", self.server.target)) as upstream, contextlib.suppress(OSError):
             threading.Thread(target=self.respond, args=[upstream], daemon=True).start()
             for line in self.rfile:
-                if line.startswith(b"PUB $JS.ACK.") and line.endswith(b" 0\r\n") and not self.server.dropped:
-                    self.server.dropped = line + self.rfile.readline()
+                command = line + self.rfile.readline() if line.startswith(b"PUB ") else line
+                if re.search(self.server.pattern, command) and not self.server.dropped:
+                    self.server.dropped = True
                 else:
-                    upstream.sendall(line)
+                    upstream.sendall(command)
 
     def respond(self, upstream):
         with contextlib.suppress(OSError):
@@ -167,19 +187,24 @@ class DropFirstAck(socketserver.StreamRequestHandler):
 @pytest.mark.parametrize("retention", ["workqueue", pytest.param("interest", marks=pytest.mark.nightly)])
 def test_a_lost_acknowledgement_is_sent_again(server, nats, retention):
     nats.stream("jobs", retention=retention)
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), DropFirstAck) as proxy:
-        proxy.target, proxy.dropped, proxy.daemon_threads = nats.port, None, True
-        threading.Thread(target=proxy.serve_forever, daemon=True).start()
-        try:
-            server.run(table(nats, ACKNOWLEDGED, stream="jobs").replace(str(nats.port), str(proxy.server_address[1])))
-            publish(nats, 1, 2, 3, subject="jobs.a")
-            until(lambda: nats.api("STREAM.INFO.jobs")["state"]["messages"], 0)
-            assert proxy.dropped
-            publish(nats, 4, subject="jobs.a")
-            server.expect(IDS, [("1 2 3 4",)])
-            server.expect(server.errors("t", "kind"), [])
-        finally:
-            proxy.shutdown()
+    with LossyProxy(nats, rb"PUB \$JS\.ACK\.\S+ 0\r\n") as proxy:
+        server.run(proxy.route(table(nats, ACKNOWLEDGED, stream="jobs")))
+        publish(nats, 1, 2, 3, subject="jobs.a")
+        until(lambda: nats.api("STREAM.INFO.jobs")["state"]["messages"], 0)
+        assert proxy.dropped
+        publish(nats, 4, subject="jobs.a")
+        server.expect(IDS, [("1 2 3 4",)])
+        server.expect(server.errors("t", "kind"), [])
+
+
+def test_an_unanswered_pull_is_repeated_with_the_same_consumer(server, nats):
+    with LossyProxy(nats, rb'"expires"') as proxy:
+        server.run(proxy.route(table(nats)))
+        until(lambda: proxy.dropped, True)
+        consumers = nats.api("CONSUMER.NAMES.events")["consumers"]
+        publish(nats, 1)
+        server.expect(IDS, [("1",)])
+        assert nats.api("CONSUMER.NAMES.events")["consumers"] == consumers
 
 
 @pytest.mark.parametrize(("limit", "options"), [("max_msgs_per_subject", ""), ("max_msgs", f", subject = 'small.*'{ACKNOWLEDGED}")])

@@ -53,6 +53,8 @@ impl NatsMessage {
 pub(super) struct NatsClient {
     pub socket: BufferedSocket,
     pub max_payload: usize,
+    /// A stream's messages that arrived while [`NatsClient::request`] waited for its reply.
+    pub late_deliveries: Vec<NatsMessage>,
     name: String,
     inbox: String,
     requests: u64,
@@ -90,6 +92,7 @@ impl NatsClient {
             max_payload: info["max_payload"].as_u64().unwrap_or(1 << 20).min(MAX_MESSAGE_BYTES) as usize,
             name: name.to_owned(),
             inbox: format!("_INBOX.{:016x}", random::next_u64()),
+            late_deliveries: Vec::new(),
             requests: 0,
             timeout: login.timeout,
             is_accepted: false,
@@ -124,8 +127,11 @@ impl NatsClient {
     pub async fn request(&mut self, subject: &str, payload: &[u8]) -> Result<NatsMessage> {
         let own = self.publish(subject, "", payload);
         loop {
-            if let Some(reply) = Some(self.next().await?).filter(|reply| reply.request_number() == Some(own)) {
-                return Ok(reply);
+            let message = self.next().await?;
+            if message.request_number() == Some(own) {
+                return Ok(message);
+            } else if !message.reply.is_empty() {
+                self.late_deliveries.push(message);
             }
         }
     }

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 const PULL_MESSAGES: usize = 8192;
 const PULL_BYTES: usize = 4 << 20;
+const PULL_EXPIRY: Duration = Duration::from_millis(500);
 const SECOND_NANOS: u64 = 1_000_000_000;
 /// How long the server keeps a consumer that nobody pulls from.
 const EPHEMERAL_NANOS: u64 = 300 * SECOND_NANOS;
@@ -261,8 +262,20 @@ impl PullConsumer {
 
     /// The messages that are there, or else the next one within half a second.
     async fn pull(&mut self, waits: bool) -> Result<Vec<NatsMessage>> {
+        if !self.client.late_deliveries.is_empty() {
+            return Ok(std::mem::take(&mut self.client.late_deliveries));
+        }
+        // The server may drop a waiting request without a status if a message arrives just as it expires.
+        if waits && let Some(pulled) = clock::timeout(PULL_EXPIRY * 3 / 2, self.request_batch(true)).await {
+            return pulled;
+        }
+        self.request_batch(false).await
+    }
+
+    /// Cancel-safe if it waits, since it then returns with the first message.
+    async fn request_batch(&mut self, waits: bool) -> Result<Vec<NatsMessage>> {
         let request = match waits {
-            true => json!({ "batch": 1, "expires": SECOND_NANOS / 2 }),
+            true => json!({ "batch": 1, "expires": PULL_EXPIRY.as_nanos() as u64 }),
             false => json!({ "batch": PULL_MESSAGES, "no_wait": true, "max_bytes": PULL_BYTES + self.client.max_payload }),
         };
         let own = self.client.publish(&self.subject, "", request.to_string().as_bytes());
