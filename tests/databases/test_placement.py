@@ -1,6 +1,7 @@
 """A captured table need not run on its source's node. These tests show that only on a cluster."""
 
 import itertools
+import signal
 
 import pytest
 
@@ -43,3 +44,15 @@ def test_tables_follow_through_drops_rescales_and_the_loss_of_nodes(postgres, se
         server.processes[1].kill()
         all_follow(*TABLES)
     server.follows(postgres, "SELECT * FROM joined", "SELECT count(*) FROM a FULL JOIN b USING (k)")
+
+
+@pytest.mark.skipif(not IS_CLUSTER, reason="needs a cluster")
+def test_wait_outlasts_the_loss_of_a_node(postgres, server):
+    postgres.run("CREATE TABLE a (k INT PRIMARY KEY)", "INSERT INTO a VALUES (1)")
+    server.run(postgres.source())
+    server.capture("a")
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT k, count(*) FROM a GROUP BY k", "ALTER MATERIALIZED VIEW v SET PARALLELISM = 3")
+    server.processes[1].send_signal(signal.SIGSTOP)
+    server.run("WAIT")
+    server.processes[1].kill()
+    assert server.rows("TABLE v") == [("1", "1")]

@@ -123,6 +123,17 @@ pub(crate) async fn wait(session: &mut Session, cancel: &CancelToken) -> Result<
         clock::sleep(POLL_INTERVAL).await;
     }
     report_failures(session, &before).await?;
+    loop {
+        match wait_for_snapshots(session, cancel).await {
+            // A recovery has interrupted the checkpoint. No job has failed, but a snapshot may have to be resumed.
+            Err(error) if error.sqlstate() == SqlState::SERIALIZATION_FAILURE => cancel.check()?,
+            done => return done,
+        }
+        clock::sleep(5 * POLL_INTERVAL).await;
+    }
+}
+
+async fn wait_for_snapshots(session: &Session, cancel: &CancelToken) -> Result<()> {
     let tables: Vec<_> = session.catalog().relations.values().filter(|table| table.cdc_source().is_some()).cloned().collect();
     for table in &tables {
         let hide = |error: Error| match error.sqlstate() {
