@@ -5,6 +5,7 @@ import json
 import math
 import random
 import shutil
+import signal
 import threading
 import time
 import uuid
@@ -243,3 +244,20 @@ def test_a_restore_loses_what_only_the_snapshot_has_read(server, tmp_path):
     mongo.folder = saved
     mongo.start()
     server.source_status("lost")
+
+
+def test_the_lag_of_a_frozen_database_outlasts_the_timeout(server, mongo):
+    server.run(mongo.source(", timeout = '10s'"))
+    server.capture("t")
+    server.expect("SELECT lag_seconds < 2 FROM eddy_catalog.cdc_sources", [("t",)])
+    mongo.process.send_signal(signal.SIGSTOP)
+    frozen_at = time.monotonic()
+    try:
+        while (elapsed := time.monotonic() - frozen_at) < 25:
+            [(lag,)] = server.rows("SELECT lag_seconds FROM eddy_catalog.cdc_sources")
+            # A sample counts as current for 3 s, and so does its report.
+            assert float(lag) > elapsed - 7
+            time.sleep(0.2)
+    finally:
+        mongo.process.send_signal(signal.SIGCONT)
+    server.expect("SELECT lag_seconds < 2 FROM eddy_catalog.cdc_sources", [("t",)])

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// After this long without a sample, the log may have grown unseen. The system catalog adds to the lag from then on too.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(3);
 /// Definition queries take at most 1/`DUTY` of the time, however many tables there are.
 const DUTY: u32 = 20;
 /// Samples of the log's end that are kept; beyond that every other one is dropped.
@@ -49,6 +51,7 @@ impl<P: LogPosition> CdcMonitor<P> {
         let mut polling = UpstreamPoller {
             shared: shared.clone(),
             samples: VecDeque::new(),
+            sampled_at: clock::now(),
             definitions_at: clock::now(),
             last_round: Duration::ZERO,
             gauges: LagGauges::new(source),
@@ -73,6 +76,7 @@ struct UpstreamPoller<P> {
     shared: Arc<Mutex<MonitorState<P>>>,
     /// Log end offsets not yet reached, with the time each was observed. An outage counts as an unknown end.
     samples: VecDeque<(u64, clock::Instant)>,
+    sampled_at: clock::Instant,
     definitions_at: clock::Instant,
     last_round: Duration,
     gauges: LagGauges,
@@ -123,7 +127,9 @@ impl<P: LogPosition> UpstreamPoller<P> {
     fn sample(&mut self, end: u64) {
         let mut shared = self.shared.lock();
         let reached = shared.position.as_ref().map_or(0, P::offset);
-        self.samples.push_back((end, clock::now()));
+        let now = clock::now();
+        self.samples.push_back((end, now.min(self.sampled_at + SAMPLE_LIFETIME)));
+        self.sampled_at = now;
         self.samples.retain(|(end, _)| *end > reached);
         if self.samples.len() > MAX_SAMPLES {
             self.samples = self.samples.iter().copied().step_by(2).collect();
