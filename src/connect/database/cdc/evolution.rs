@@ -40,7 +40,8 @@ impl<S> CdcTable<S> {
         let old = self.state.schema.definition.as_ref();
         let is_replaced = old.is_some_and(|old| old.identity != new.identity);
         if is_replaced && !self.state.is_requested {
-            let message = format!("table {} was replaced at the source, or its publication was changed", self.name);
+            let or_publication = if new.oid.is_some() { ", or its publication was changed" } else { "" };
+            let message = format!("table {} was replaced at the source{or_publication}", self.name);
             return self.make_stale(&Error::unavailable(message));
         }
         if let Some(old) = old.filter(|_| self.state.phase != SnapshotPhase::Pending) {
