@@ -190,8 +190,15 @@ impl CoreBuilder<'_> {
 
     fn start_sessions(&self, worker: Option<&StreamWorker>) -> Result<(Frontend, Arc<NodeSystemState>)> {
         let (config, store, NodeContext { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
-        let others = peers.as_ref().filter(|_| self.has(NodeRole::Frontend)).map(|peers| peers.nodes.clone());
-        let system = Arc::new(NodeSystemState::new(config, meta.clone(), worker.cloned(), self.stores.clone(), others));
+        let others = peers.as_ref().map(|peers| peers.nodes.clone());
+        let system = Arc::new(NodeSystemState::new(
+            config,
+            meta.clone(),
+            worker.cloned(),
+            self.stores.clone(),
+            others,
+            self.has(NodeRole::Frontend),
+        ));
         let dml: Arc<dyn DmlSink> = match peers {
             Some(peers) => Arc::new(DmlRouter::new(*node, meta.clone(), store.clone(), peers.nodes.clone())),
             None if config.read_only => Arc::new(ReadOnlyTables),

@@ -85,6 +85,9 @@ impl RpcHandler for NodeServices {
             return Ok(codec::encode(&self.worker()?.delays())?.into());
         }
         if method == STATS {
+            if eddyline_env::failpoint::hit("node.stats") {
+                return Err(Error::unavailable("fail point node.stats"));
+            }
             return Ok(codec::encode(&ComputeStats::of(self.worker()?))?.into());
         }
         match &self.member {

@@ -40,12 +40,15 @@ struct StatusCache {
 }
 
 /// The `SystemState` of a running node.
+#[derive(Clone)]
 pub struct NodeSystemState {
     meta: MetaHandle,
     /// `None`: this node runs no shards.
     worker: Option<StreamWorker>,
     /// Connections to the cluster's nodes.
     others: Option<Arc<PeerPool>>,
+    /// Whether statistics cover the whole cluster. Only frontends poll all nodes.
+    is_cluster_wide: bool,
     stores: Arc<StorePool>,
     cache: Arc<Mutex<StatusCache>>,
     settings: Vec<SettingRow>,
@@ -55,22 +58,25 @@ pub struct NodeSystemState {
 }
 
 impl NodeSystemState {
-    /// Starts the refresh task. With `others`, statistics cover the whole cluster.
+    /// Starts the refresh task.
     pub(super) fn new(
         config: &Config,
         meta: MetaHandle,
         worker: Option<StreamWorker>,
         stores: Arc<StorePool>,
         others: Option<Arc<PeerPool>>,
+        is_frontend: bool,
     ) -> Self {
+        let is_cluster_wide = is_frontend && others.is_some();
         let cache = Arc::new(Mutex::new(StatusCache::default()));
         let stop = CancellationToken::new();
-        spawn::task("system-state", refresh(meta.clone(), others.clone(), cache.clone(), stop.clone()));
+        spawn::task("system-state", refresh(meta.clone(), others.clone().filter(|_| is_cluster_wide), cache.clone(), stop.clone()));
         let settings = config.rows().into_iter().map(|(name, value)| SettingRow { name, value, source: String::new() }).collect();
         NodeSystemState {
             meta,
             worker,
             others,
+            is_cluster_wide,
             stores,
             cache,
             settings,
@@ -88,7 +94,7 @@ impl NodeSystemState {
     /// Reads statistics from the local worker or from the cluster-wide cache.
     fn stats<T>(&self, own: impl FnOnce(&StreamWorker) -> T, of_all: impl FnOnce(&ComputeStats) -> T) -> T {
         match &self.worker {
-            Some(worker) if self.others.is_none() => own(worker),
+            Some(worker) if !self.is_cluster_wide => own(worker),
             _ => self.with(|cache| of_all(&cache.stats)),
         }
     }
@@ -128,7 +134,16 @@ async fn refresh(meta: MetaHandle, others: Option<Arc<PeerPool>>, cache: Arc<Mut
 impl SystemState for NodeSystemState {
     fn refresh(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            clock::timeout(QUERY_WAIT, fetch_stats(&self.meta, self.others.as_deref(), &self.cache)).await;
+            clock::timeout(QUERY_WAIT, fetch_stats(&self.meta, self.others.as_deref().filter(|_| self.is_cluster_wide), &self.cache)).await;
+        })
+    }
+
+    fn fetch_cluster(&self) -> BoxFuture<'_, Option<Arc<dyn SystemState>>> {
+        Box::pin(async {
+            let nodes = self.others.as_deref().filter(|_| !self.is_cluster_wide)?;
+            let cache = StatusCache { stats: ComputeStats::of_all(&self.meta, nodes).await, ..StatusCache::default() };
+            let state = NodeSystemState { is_cluster_wide: true, cache: Arc::new(Mutex::new(cache)), ..self.clone() };
+            Some(Arc::new(state) as Arc<dyn SystemState>)
         })
     }
 

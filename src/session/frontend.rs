@@ -20,7 +20,6 @@ use eddyline_connect::access::AccessPolicy;
 use eddyline_protocol::control::{DmlSink, StatsByJob};
 use eddyline_protocol::{Catalog, Frontiers};
 use eddyline_serving::health::HealthMonitor;
-use eddyline_serving::system::cdc;
 use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
 use eddyline_serving::system::{AuditRow, SessionRow, StatementStatistics, SystemState};
 use eddyline_serving::{CancelReason, ClusterView, LockGuard, ServingConfig, ServingEngine};
@@ -336,20 +335,21 @@ impl Frontend {
         watermark_rows(&self.default_catalog(), &self.inner.system.shards())
     }
 
-    /// The status of a CDC source.
-    pub(crate) fn capture_row(&self, source: &eddyline_protocol::Relation) -> cdc::CdcSourceRow {
-        cdc::cdc_source_row(&self.catalog(), &self.inner.system.sources(), source)
-    }
-
-    /// The status of a CDC table.
-    pub(crate) fn table_status(&self, table: &eddyline_protocol::Relation) -> eddyline_protocol::cdc::CdcTableStatus {
-        cdc::table_status(&self.catalog(), &self.inner.system.sources(), table)
-    }
-
     /// The state of jobs, sources and sinks, fetched from their nodes.
     pub(crate) async fn refreshed_system(&self) -> &dyn SystemState {
         self.inner.system.refresh().await;
         &*self.inner.system
+    }
+
+    /// The statistics of all nodes, also on a compute node, where automatic schema changes run.
+    pub(crate) async fn cluster_stats(&self) -> Arc<dyn SystemState> {
+        self.inner.system.fetch_cluster().await.unwrap_or_else(|| self.inner.system.clone())
+    }
+
+    /// [`Frontend::cluster_stats`], bypassing a frontend's cache.
+    pub(crate) async fn refreshed_cluster_stats(&self) -> Arc<dyn SystemState> {
+        self.inner.system.refresh().await;
+        self.cluster_stats().await
     }
 
     /// A job's output row count, as last reported to this node.
@@ -459,6 +459,10 @@ struct FrontendSystemState {
 impl SystemState for FrontendSystemState {
     fn refresh(&self) -> futures::future::BoxFuture<'_, ()> {
         self.system.refresh()
+    }
+
+    fn fetch_cluster(&self) -> futures::future::BoxFuture<'_, Option<Arc<dyn SystemState>>> {
+        self.system.fetch_cluster()
     }
 
     fn job_stats(&self) -> StatsByJob {

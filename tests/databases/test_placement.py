@@ -5,7 +5,8 @@ import signal
 
 import pytest
 
-from harness import IS_CLUSTER
+from databases.test_sinks import UPSERT
+from harness import IS_CLUSTER, Server, until
 
 pytestmark = pytest.mark.cluster_sample
 
@@ -56,3 +57,54 @@ def test_wait_outlasts_the_loss_of_a_node(postgres, server):
     server.run("WAIT")
     server.processes[1].kill()
     assert server.rows("TABLE v") == [("1", "1")]
+
+
+@pytest.mark.skipif(not IS_CLUSTER, reason="needs a cluster")
+@pytest.mark.parametrize("keeps_locks", [False, True])
+def test_a_migration_ends_after_its_source_has_moved(postgres, server, keeps_locks):
+    if keeps_locks:
+        # The node with the locks now has more shards, so the source starts on the other.
+        server.run("CREATE TABLE ordinary (k INT PRIMARY KEY)")
+    postgres.run("CREATE TABLE a (k INT PRIMARY KEY)", "ALTER TABLE a REPLICA IDENTITY FULL", "INSERT INTO a VALUES (1)")
+    server.run(postgres.source())
+    server.capture("a")
+    node = dict(server.rows(NODES))["shop"]
+    server.run("ALTER SOURCE shop PAUSE")
+    postgres.run("ALTER TABLE a DROP CONSTRAINT a_pkey")
+    # The new table's snapshot waits for this writer.
+    with postgres.connect() as writer, writer.transaction():
+        writer.execute("INSERT INTO a VALUES (1)")
+        server.run("ALTER SOURCE shop RESUME")
+        server.expect("SELECT count(*) FROM eddy_catalog.sources s WHERE s::text ~ 'waiting for a transaction'", [("1",)])
+        server.run(f"ALTER SYSTEM DRAIN NODE {node}")
+        until(lambda: dict(server.rows(NODES)).get("shop", node) != node, True)
+    server.follows(postgres, "SELECT * FROM a")
+
+
+def test_a_migration_waits_for_the_deletes_of_a_sink_on_any_node(postgres, server):
+    postgres.run(*(f"CREATE TABLE {table} (id INT PRIMARY KEY, v INT); INSERT INTO {table} VALUES (1, 1), (2, 2)" for table in TABLES))
+    server.run(postgres.source())
+    server.capture(*TABLES)
+    for table in TABLES:
+        server.run(f"CREATE SINK {table}_sink FROM {table} {postgres.sink(f'{table}_target', auto__schema__change='true', **UPSERT)}")
+        until(lambda table=table: postgres.value(f"SELECT count(*) FROM {table}_target"), "2")
+    for table in TABLES:
+        server.run(f"ALTER SINK {table}_sink PAUSE")
+        postgres.run(f"DELETE FROM {table} WHERE id = 1")
+        server.follows(postgres, f"SELECT * FROM {table}")
+        if table == TABLES[-1]:
+            server.run("FLUSH")
+            server.restart()
+        postgres.run(f"ALTER TABLE {table} ALTER v TYPE BIGINT")
+        server.status(table, "snapshot", "must first deliver")
+        server.run(f"ALTER SINK {table}_sink RESUME")
+        server.expect(f"SELECT pg_typeof(v) FROM {table}", [("bigint",)])
+        until(lambda table=table: postgres.rows(f"TABLE {table}_target"), [("2", "2")])
+
+
+@pytest.mark.skipif(not IS_CLUSTER, reason="needs a cluster")
+def test_a_sink_that_does_not_report_is_not_taken_for_drained(postgres, tmp_path):
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS="node.stats=error")
+    sink = f"SINK s FROM t {postgres.sink('target', **UPSERT)}"
+    server.run("CREATE TABLE t (id INT PRIMARY KEY)", f"CREATE {sink}")
+    assert "may drop undelivered changes" in server.notices(f"CREATE OR REPLACE {sink}")

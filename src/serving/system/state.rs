@@ -30,6 +30,11 @@ pub trait SystemState: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Fetches the statistics of all nodes, if this state has only those of its own node.
+    fn fetch_cluster(&self) -> BoxFuture<'_, Option<Arc<dyn SystemState>>> {
+        Box::pin(async { None })
+    }
+
     /// Sinks that deliver to a target.
     fn sinks(&self) -> Vec<SinkRow> {
         Vec::new()

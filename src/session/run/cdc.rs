@@ -18,6 +18,8 @@ use eddyline_protocol::cdc::{CdcTablePhase, SNAPSHOT_REQUEST};
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, ConnectorSpec, JobStatus, Relation};
 use eddyline_serving::reader::RelationReader;
+use eddyline_serving::system::SourceRow;
+use eddyline_serving::system::cdc::{cdc_source_row, table_status};
 use eddyline_serving::{CancelToken, ReadFreshness};
 use eddyline_sql::statement::{BoundStatement, CdcStatement, CreateRelation, DdlStatement, DdlStep};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -32,6 +34,7 @@ const SHORT_SNAPSHOT: Duration = Duration::from_secs(3);
 /// VERIFY starts over when the table is copied again meanwhile.
 const VERIFY_ATTEMPTS: usize = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 fn spec_of(relation: &Relation) -> ConnectorSpec {
     relation.spec.clone().unwrap_or_default()
@@ -218,38 +221,45 @@ pub(crate) async fn release(frontend: &Frontend, before: &Catalog) -> Vec<Notice
 }
 
 /// Whether a source or captured table is still starting. An error: it will not finish by itself.
-fn is_starting(frontend: &Frontend, relation: &Relation) -> Result<bool> {
+fn is_starting(catalog: &Catalog, splits: &[SourceRow], relation: &Relation) -> Result<bool> {
     let stopped = |reason: String| {
         Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("\"{}\" does not follow its source: {reason}", relation.name))
     };
     if relation.is_cdc() {
-        let source = frontend.capture_row(relation);
+        let source = cdc_source_row(catalog, splits, relation);
         return source.error.map_or(Ok(source.status == "starting"), |reason| Err(stopped(reason)));
     }
-    let table = frontend.table_status(relation);
+    let table = table_status(catalog, splits, relation);
     match table.phase {
         CdcTablePhase::Stale => Err(stopped(table.message.unwrap_or_default())),
         CdcTablePhase::Snapshot => Ok(true),
         // Queries warn until the reader has cleared the fault.
-        CdcTablePhase::Streaming => {
-            Ok(matches!(frontend.catalog().faults.get(&relation.id), Some(RelationFault::Copying | RelationFault::Stale)))
-        }
+        CdcTablePhase::Streaming => Ok(matches!(catalog.faults.get(&relation.id), Some(RelationFault::Copying | RelationFault::Stale))),
     }
 }
 
 /// Waits for a table's snapshot. Fails if its source needs user action.
-pub(crate) async fn wait_for_snapshot(frontend: &Frontend, mut id: ObjectId, cancel: &CancelToken) -> Result<()> {
+pub(crate) async fn wait_for_snapshot(frontend: &Frontend, id: ObjectId, cancel: &CancelToken) -> Result<()> {
+    snapshot_outcome(frontend, id, cancel).await.map(drop)
+}
+
+/// The inner error says why the snapshot has ended unfinished.
+async fn snapshot_outcome(frontend: &Frontend, mut id: ObjectId, cancel: &CancelToken) -> Result<Result<()>> {
     // RESUME and RESNAPSHOT reach the reader a moment after their statement has returned.
     let mut running_at = clock::now();
     loop {
+        let polled_at = clock::now();
+        let splits = frontend.cluster_stats().await.sources();
         let catalog = frontend.catalog();
         while let Some(old) = catalog.replaced.get(&id) {
             id = old.successor;
         }
-        let Some(table) = catalog.relations.get(&id).filter(|table| is_starting(frontend, table).unwrap_or(false)) else {
-            return Ok(());
-        };
-        match frontend.capture_row(&*source_of(&catalog, table)?).status {
+        let Some(table) = catalog.relations.get(&id) else { return Ok(Err(Error::cancelled("the rewrite was cancelled"))) };
+        match is_starting(&catalog, &splits, table) {
+            Ok(true) => {}
+            ended => return Ok(ended.map(drop)),
+        }
+        match cdc_source_row(&catalog, &splits, &*source_of(&catalog, table)?).status {
             status @ ("paused" | "lost" | "quarantined") if running_at.elapsed() > SHORT_SNAPSHOT => {
                 let message = format!("the snapshot of \"{}\" cannot finish: its source is {status}", table.name);
                 return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint("See eddy_catalog.cdc_sources."));
@@ -258,15 +268,13 @@ pub(crate) async fn wait_for_snapshot(frontend: &Frontend, mut id: ObjectId, can
             _ => running_at = clock::now(),
         }
         cancel.check()?;
-        clock::sleep(5 * POLL_INTERVAL).await;
+        clock::sleep((20 * polled_at.elapsed()).clamp(5 * POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
     }
 }
 
 /// Waits until the source has filled the successor of a rewritten table.
 pub(crate) async fn wait_for_copy(session: &Session, id: ObjectId, cancel: &CancelToken) -> Result<()> {
-    wait_for_snapshot(&session.frontend, id, cancel).await?;
-    let table = session.frontend.catalog().relations.get(&id).cloned().ok_or_else(|| Error::cancelled("the rewrite was cancelled"))?;
-    is_starting(&session.frontend, &table)?;
+    snapshot_outcome(&session.frontend, id, cancel).await??;
     commit::flush(session, cancel).await
 }
 
@@ -289,7 +297,8 @@ pub(crate) async fn wait_briefly(session: &mut Session, relations: &[ObjectId], 
     let (catalog, mut notices) = (session.frontend.catalog(), Vec::new());
     for relation in relations.iter().filter_map(|id| catalog.relations.get(id)) {
         notices.extend(loop {
-            match is_starting(&session.frontend, relation) {
+            let splits = session.frontend.cluster_stats().await.sources();
+            match is_starting(&session.frontend.catalog(), &splits, relation) {
                 Ok(true) if clock::now() < until && cancel.check().is_ok() => clock::sleep(POLL_INTERVAL).await,
                 Ok(true) if relation.is_cdc() => {
                     break Some(Notice::notice("the source starts when the transactions at its server have ended"));
@@ -321,7 +330,8 @@ async fn resnapshot(session: &mut Session, tables: &[Arc<Relation>], tag: &str, 
     let mut copied = Vec::new();
     for table in tables {
         let table = &current(session, table)?;
-        if session.frontend.table_status(table).phase == CdcTablePhase::Stale {
+        let splits = session.frontend.cluster_stats().await.sources();
+        if table_status(&session.frontend.catalog(), &splits, table).phase == CdcTablePhase::Stale {
             let source = source_of(&session.catalog(), table)?;
             commit::flush(session, cancel).await?;
             let point = session.frontend.serving().pin(&[], ReadFreshness::Committed)?;
@@ -400,8 +410,11 @@ async fn verify(session: &Session, table: &Relation, cancel: &CancelToken) -> Re
         wait_for_snapshot(frontend, current(session, table)?.id, cancel).await?;
         let table = &current(session, table)?;
         let mut copy = PinnedCdcTable { frontend, table, source: source.id, reader: None };
-        let is_following = is_starting(frontend, table).is_ok() && frontend.capture_row(&source).status == "streaming";
-        if !is_following && frontend.catalog().jobs.get(&table.id.into()).is_some_and(|job| job.status == JobStatus::Running) {
+        let splits = frontend.cluster_stats().await.sources();
+        let catalog = frontend.catalog();
+        let is_following =
+            is_starting(&catalog, &splits, table).is_ok() && cdc_source_row(&catalog, &splits, &source).status == "streaming";
+        if !is_following && catalog.jobs.get(&table.id.into()).is_some_and(|job| job.status == JobStatus::Running) {
             // The checkpoint that is compared must have what queries see.
             commit::flush(session, cancel).await?;
         }

@@ -100,7 +100,7 @@ pub(crate) async fn first_rows(session: &Session, id: ObjectId) {
 /// Waits a little until a new job's reader has a position, so that it gets the messages that are published after its CREATE.
 pub(crate) async fn first_offsets(session: &Session, id: ObjectId) {
     let started = async {
-        while !session.frontend.refreshed_system().await.sources().iter().any(|split| split.job == JobId::from(id)) {
+        while !session.frontend.refreshed_cluster_stats().await.sources().iter().any(|split| split.job == JobId::from(id)) {
             clock::sleep(POLL_INTERVAL).await;
         }
     };

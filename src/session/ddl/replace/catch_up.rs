@@ -61,7 +61,7 @@ pub(super) async fn read_backlog(frontend: &Frontend, id: ObjectId, cancel: &Can
             }
             JobStatus::Running if readers == 0 => return Ok(()),
             JobStatus::Running => {
-                let stats = frontend.refreshed_system().await.job_stats();
+                let stats = frontend.refreshed_cluster_stats().await.job_stats();
                 if stats.get(&job.id).is_some_and(|stats| stats.backfill.caught_up_readers >= readers) {
                     return cancel.race(frontend.coordinator().flush()).await;
                 }
@@ -77,7 +77,7 @@ pub(super) async fn read_backlog(frontend: &Frontend, id: ObjectId, cancel: &Can
 type SplitPositions = BTreeMap<(JobId, ObjectId, String), (u64, Option<u64>)>;
 
 async fn positions(frontend: &Frontend, shared: &[(JobId, JobId, ObjectId)]) -> SplitPositions {
-    let rows = frontend.refreshed_system().await.sources();
+    let rows = frontend.refreshed_cluster_stats().await.sources();
     let position = |row: SourceRow| Some(((row.job, row.source, row.split), offset_position(&row.offset)?));
     let all: BTreeMap<_, _> = rows.into_iter().filter_map(position).collect();
     let paired = all.iter().filter_map(|(key @ (job, source, split), at)| {
@@ -272,9 +272,24 @@ pub(super) async fn drain_sink(session: &Session, old: &Relation, cancel: &Cance
     commit::flush(session, cancel).await?;
     let mut end = None;
     let start = clock::now();
+    let mut reported_at = start;
     loop {
-        let sinks = session.frontend.refreshed_system().await.sinks();
-        let Some(sink) = sinks.iter().find(|sink| sink.job == old.id.into()) else { return Ok(None) };
+        cancel.check()?;
+        let sinks = session.frontend.refreshed_cluster_stats().await.sinks();
+        let Some(sink) = sinks.iter().find(|sink| sink.job == old.id.into()) else {
+            let is_running = session.frontend.catalog().jobs.get(&old.id.into()).is_some_and(|job| job.status == JobStatus::Running);
+            if spec.discards() || !is_running {
+                return Ok(None);
+            }
+            // Its job is restarting, or its node has not answered in time.
+            if reported_at.elapsed() > STALL_TIMEOUT {
+                let message = format!("sink \"{}\" does not report its backlog, and may drop undelivered changes", old.name);
+                return Ok(Some(Notice::warning("01000", message)));
+            }
+            clock::sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        reported_at = clock::now();
         let left = end.get_or_insert(sink.delivered + sink.backlog).saturating_sub(sink.delivered).min(sink.backlog);
         if left == 0 || sink.error.is_some() || sink.is_stopped || is_paused(spec) {
             return Ok((left > 0)
@@ -284,7 +299,6 @@ pub(super) async fn drain_sink(session: &Session, old: &Relation, cancel: &Cance
             let message = format!("sink \"{}\" cannot deliver its last changes, because this transaction has locked its table", old.name);
             return Err(Error::user(SqlState::OBJECT_IN_USE, message).with_hint("Alter the table in a transaction of its own."));
         }
-        cancel.check()?;
         clock::sleep(POLL_INTERVAL).await;
     }
 }
