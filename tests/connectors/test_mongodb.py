@@ -14,7 +14,7 @@ import bson
 import pytest
 from bson import json_util
 
-from harness import free_port, start_for_fixture, until
+from harness import free_port, start_for_fixture, state, until
 from harness.certificates import Certificates
 from harness.mongodb import MongoDb
 
@@ -255,9 +255,24 @@ def test_the_lag_of_a_frozen_database_outlasts_the_timeout(server, mongo):
     try:
         while (elapsed := time.monotonic() - frozen_at) < 25:
             [(lag,)] = server.rows("SELECT lag_seconds FROM eddy_catalog.cdc_sources")
-            # A sample counts as current for 3 s, and so does its report.
-            assert float(lag) > elapsed - 7
+            # A report counts as current for 3 s.
+            assert float(lag) > elapsed - 4
             time.sleep(0.2)
     finally:
         mongo.process.send_signal(signal.SIGCONT)
     server.expect("SELECT lag_seconds < 2 FROM eddy_catalog.cdc_sources", [("t",)])
+
+
+def test_max_staleness_refuses_until_a_restarted_source_gets_an_answer(server, mongo):
+    server.run(mongo.source(", timeout = '2s'"))
+    server.capture("t")
+    mongo.process.send_signal(signal.SIGSTOP)
+    try:
+        server.restart()
+        server.run("SET max_staleness = '1h'")
+        for _ in range(14):
+            assert state(server.connection, "TABLE t") == "72000"
+            time.sleep(0.5)
+    finally:
+        mongo.process.send_signal(signal.SIGCONT)
+    until(lambda: state(server.connection, "TABLE t"), lambda code: not code)

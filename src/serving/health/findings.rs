@@ -146,7 +146,8 @@ impl OwnFindings {
             let row = cdc_source_row(catalog, &splits, source);
             let reason = if row.log.is_lost { reason::INCOMPLETE } else { reason::SOURCE_BACKLOG };
             let since = now.saturating_sub((row.log.lag_seconds * 1e3) as u64);
-            self.add(source.id, HealthFinding::new(reason, source.id, since, now).with_error(row.error.as_ref()));
+            let finding = HealthFinding::new(reason, source.id, since, now).with_error(row.error.as_ref());
+            self.add(source.id, HealthFinding { is_lower_bound: row.log.measured_ms == 0, ..finding });
         }
     }
 

@@ -13,12 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// After this long without a sample, the log may have grown unseen. The system catalog adds to the lag from then on too.
+/// After this long without a sample, the next is dated from the last one: the log may have grown unseen.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(3);
 /// Definition queries take at most 1/`DUTY` of the time, however many tables there are.
 const DUTY: u32 = 20;
 /// Samples of the log's end that are kept; beyond that every other one is dropped.
 const MAX_SAMPLES: usize = 4096;
+const UNKNOWN_END: u64 = u64::MAX;
 
 /// State shared by the reader and the monitor.
 pub(super) struct MonitorState<P> {
@@ -62,7 +63,7 @@ impl<P: LogPosition> CdcMonitor<P> {
                 // The reader reports outages.
                 if polling.poll::<D>(&options, &mut database).await.is_err() {
                     database = None;
-                    polling.sample(u64::MAX);
+                    polling.sample(UNKNOWN_END);
                 }
                 polling.gauges.show(&polling.shared.lock().status);
                 clock::sleep(INTERVAL).await;
@@ -128,14 +129,17 @@ impl<P: LogPosition> UpstreamPoller<P> {
         let mut shared = self.shared.lock();
         let reached = shared.position.as_ref().map_or(0, P::offset);
         let now = clock::now();
-        self.samples.push_back((end, now.min(self.sampled_at + SAMPLE_LIFETIME)));
+        self.samples.push_back((end, if now > self.sampled_at + SAMPLE_LIFETIME { self.sampled_at } else { now }));
         self.sampled_at = now;
         self.samples.retain(|(end, _)| *end > reached);
         if self.samples.len() > MAX_SAMPLES {
             self.samples = self.samples.iter().copied().step_by(2).collect();
         }
         shared.status.lag_seconds = self.samples.front().map_or(0.0, |(_, seen)| seen.elapsed().as_secs_f64());
-        shared.status.measured_ms = clock::unix_millis();
+        // The lag is unknown until the database has answered once.
+        if end != UNKNOWN_END || shared.status.measured_ms > 0 {
+            shared.status.measured_ms = clock::unix_millis();
+        }
     }
 }
 
