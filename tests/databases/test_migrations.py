@@ -130,6 +130,25 @@ def test_a_sink_is_rebuilt_only_if_it_keeps_its_keys(postgres, server):
     server.status("t", "stale", "sink s")
 
 
+def test_a_quarantined_sink_is_not_rebuilt_without_consent(postgres, server):
+    postgres.run("CREATE TABLE t (id INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 1), (2, 2)")
+    server.run(postgres.source())
+    server.capture("t")
+    server.run(f"CREATE SINK s FROM t {postgres.sink('target', auto__schema__change='true', **UPSERT)}")
+    until(lambda: postgres.value("SELECT count(*) FROM target"), "2")
+    [(job,)] = server.rows("SELECT id FROM eddy_catalog.jobs WHERE name = 's'")
+    server.kill()
+    server.start(EDDYLINE_FAILPOINTS=f"actors_operator@{job}=error")
+    postgres.run("DELETE FROM t WHERE id = 1")
+    server.expect("SELECT status FROM eddy_catalog.jobs WHERE name = 's'", [("quarantined",)])
+    postgres.run(retype(postgres, "v", "BIGINT"))
+    server.status("t", "stale", "sink s")
+    server.run("SET allow_state_loss = on")
+    assert 'sink "s" is quarantined, and drops' in server.notices("ALTER TABLE t RESNAPSHOT")
+    postgres.run("UPDATE t SET v = 3")
+    until(lambda: postgres.value("SELECT v FROM target WHERE id = 2"), "3")
+
+
 def test_what_cannot_be_followed_is_stale_and_its_remedy_works(database, server):
     database.run("CREATE TABLE t (id INT PRIMARY KEY, v NUMERIC(10,2))", "INSERT INTO t VALUES (1, 1)")
     server.run(database.source(), "CREATE TABLE fixed (id INT PRIMARY KEY, v NUMERIC(10,2)) FROM shop TABLE 't'")

@@ -276,11 +276,13 @@ pub(super) async fn drain_sink(session: &Session, old: &Relation, cancel: &Cance
     loop {
         cancel.check()?;
         let sinks = session.frontend.refreshed_cluster_stats().await.sinks();
-        let Some(sink) = sinks.iter().find(|sink| sink.job == old.id.into()) else {
-            let is_running = session.frontend.catalog().jobs.get(&old.id.into()).is_some_and(|job| job.status == JobStatus::Running);
-            if spec.discards() || !is_running {
-                return Ok(None);
-            }
+        let catalog = session.frontend.catalog();
+        let Some(job) = catalog.jobs.get(&old.id.into()).filter(|_| !spec.discards()) else { return Ok(None) };
+        if matches!(job.status, JobStatus::Quarantined { .. }) {
+            let message = format!("sink \"{}\" is quarantined, and drops the changes that it has not delivered", old.name);
+            return Ok(Some(Notice::warning("01000", message)));
+        }
+        let Some(sink) = sinks.iter().find(|sink| sink.job == job.id) else {
             // Its job is restarting, or its node has not answered in time.
             if reported_at.elapsed() > STALL_TIMEOUT {
                 let message = format!("sink \"{}\" does not report its backlog, and may drop undelivered changes", old.name);

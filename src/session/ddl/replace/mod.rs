@@ -199,12 +199,14 @@ impl DdlRun<'_> {
             if self.resends_upserts && !pairs.is_empty() && resend::keeps_keys(self.session, &catalogs, old, self.cancel).await? {
                 effect.lost.retain(|lost| lost != SINK_POSITION);
             }
+            // A dependent that loses its position anyway needs `allow_state_loss` instead.
+            let must_drain = self.resends_upserts && (pairs.is_empty() || effect.lost.iter().all(|lost| lost != SINK_POSITION));
             effects.push(effect);
             if !is_dry_run {
                 self.check_allowed(&effects)?;
             }
             let definition = if pairs.is_empty() { Some(&replace.successor) } else { redefined.as_ref().map(|(new, _)| new) };
-            let id = self.build_successor(&catalogs, old, definition).await?;
+            let id = self.build_successor(&catalogs, old, definition, must_drain).await?;
             catalogs.add_successor(&self.session.view.stored(), old, id)?;
             pairs.push((old.id, id));
         }
@@ -261,6 +263,7 @@ impl DdlRun<'_> {
         catalogs: &ReplacementCatalogs,
         old: &Relation,
         definition: Option<&ReplacementDefinition>,
+        must_drain: bool,
     ) -> Result<ObjectId> {
         let id = match definition {
             Some(ReplacementDefinition::Staged(id)) => *id,
@@ -289,7 +292,7 @@ impl DdlRun<'_> {
         catch_up::read_backlog(&self.session.frontend, id, self.cancel).await?;
         self.notices.extend(catch_up::wait_for_calls(self.session, id, true, self.cancel).await?);
         let undelivered = catch_up::drain_sink(self.session, old, self.cancel).await?;
-        if self.resends_upserts && undelivered.is_some() {
+        if must_drain && undelivered.is_some() {
             return Err(Error::unavailable(format!("sink \"{}\" must first deliver its changes", old.name)));
         }
         self.notices.extend(undelivered);

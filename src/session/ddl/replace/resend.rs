@@ -8,7 +8,7 @@ use crate::session::Session;
 use crate::write::commit;
 use arrow::array::RecordBatch;
 use eddyline_protocol::plan::SinkMode;
-use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, OperatorKind, Relation};
+use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, JobStatus, OperatorKind, Relation};
 use eddyline_serving::{CancelToken, QueryRun};
 use eddyline_sql::statement::{BoundStatement, SelectQuery};
 use eddyline_types::{Result, sql_types};
@@ -37,7 +37,9 @@ fn key_digest(session: &Session, catalog: &Catalog, sink: &Relation, key: &[Colu
 /// The digests of the keys before and after; `None` if the target would not recognize the new keys as the old ones.
 fn key_digests(session: &Session, catalogs: &ReplacementCatalogs, sink: &Relation) -> Option<[SelectQuery; 2]> {
     let spec = sink.spec.as_ref().filter(|_| !catalogs.before.faults.contains_key(&sink.id))?;
-    let old = upsert_key(&catalogs.before.jobs.get(&sink.id.into())?.graph)?;
+    // A quarantined sink has missed deletes, so its target may have more keys than its query.
+    let job = catalogs.before.jobs.get(&sink.id.into()).filter(|job| !matches!(job.status, JobStatus::Quarantined { .. }))?;
+    let old = upsert_key(&job.graph)?;
     let new = upsert_key(&catalogs.rebuild(session, sink).ok()?.graph?)?;
     // A database converts keys to its own types. Elsewhere their encoding identifies them.
     let converts = spec.writes_table();
