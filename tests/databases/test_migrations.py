@@ -3,6 +3,7 @@
 import datetime
 import time
 
+import psycopg
 import pytest
 
 from changes.test_apply import apply, cli
@@ -130,17 +131,36 @@ def test_a_sink_is_rebuilt_only_if_it_keeps_its_keys(postgres, server):
     server.status("t", "stale", "sink s")
 
 
-def test_a_quarantined_sink_is_not_rebuilt_without_consent(postgres, server):
+def quarantine_sink(postgres, server):
+    """Sink `s` misses a delete from `t`. Returns its definition."""
     postgres.run("CREATE TABLE t (id INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 1), (2, 2)")
     server.run(postgres.source())
     server.capture("t")
-    server.run(f"CREATE SINK s FROM t {postgres.sink('target', auto__schema__change='true', **UPSERT)}")
+    sink = f"CREATE SINK s FROM t {postgres.sink('target', auto__schema__change='true', **UPSERT)}"
+    server.run(sink)
     until(lambda: postgres.value("SELECT count(*) FROM target"), "2")
     [(job,)] = server.rows("SELECT id FROM eddy_catalog.jobs WHERE name = 's'")
     server.kill()
     server.start(EDDYLINE_FAILPOINTS=f"actors_operator@{job}=error")
     postgres.run("DELETE FROM t WHERE id = 1")
     server.expect("SELECT status FROM eddy_catalog.jobs WHERE name = 's'", [("quarantined",)])
+    server.run("WAIT")
+    return sink
+
+
+def test_the_remedy_for_a_quarantined_sink_leaves_no_deleted_row(postgres, server):
+    sink = quarantine_sink(postgres, server)
+    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState) as refused:
+        server.run("RECOVER")
+    server.run("DROP SINK s", "RECOVER")
+    postgres.run("TRUNCATE target")
+    server.run(sink)
+    until(lambda: postgres.rows("TABLE target"), [("2", "2")])
+    assert "empty target" in refused.value.diag.message_hint
+
+
+def test_a_quarantined_sink_is_not_rebuilt_without_consent(postgres, server):
+    quarantine_sink(postgres, server)
     postgres.run(retype(postgres, "v", "BIGINT"))
     server.status("t", "stale", "sink s")
     server.run("SET allow_state_loss = on")

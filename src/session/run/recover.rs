@@ -47,7 +47,8 @@ async fn rebuild_group(session: &mut Session, relations: Vec<ObjectId>, cancel: 
         let (kind, name) = (other.kind.name(), &other.name);
         let (message, hint) = match other.kind {
             RelationKind::Sink => {
-                (format!("sink \"{name}\" cannot resume because it has missed input"), "Drop the sink and create it again.")
+                let hint = "Drop the sink, run RECOVER, and create it again with an empty target: a new sink does not send missed deletes.";
+                (format!("sink \"{name}\" cannot resume because it has missed input"), hint)
             }
             RelationKind::Function => {
                 let message = format!("{} \"{}\" cannot be rebuilt: {kind} \"{name}\" reads it", first.kind.name(), first.name);
