@@ -37,7 +37,7 @@ impl Default for HistoryRetention {
 }
 
 impl HistoryRetention {
-    fn followed(&self) -> BTreeMap<TableId, Epoch> {
+    pub(crate) fn followed(&self) -> BTreeMap<TableId, Epoch> {
         let followed = self.followed.lock().clone();
         followed()
     }
@@ -65,7 +65,7 @@ impl HistoryRetention {
         self.tables.lock().remove(&table);
     }
 
-    /// The oldest readable epoch of each table after a compaction.
+    /// The epoch up to which a compaction may discard the history of each table.
     pub(crate) fn left(&self, task: &CompactionTask, version: &StoreVersion) -> BTreeMap<TableId, Epoch> {
         let horizons = self.horizons(version);
         let mut left = BTreeMap::new();

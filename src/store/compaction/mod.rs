@@ -5,6 +5,7 @@
 //! - The *scheduler* is the node with the compactor lease. It plans tasks and gives their subcompactions to an *executor*.
 
 pub(crate) mod claims;
+mod horizon;
 pub(crate) mod picker;
 mod records;
 mod split;
@@ -93,7 +94,7 @@ impl PlannedCompaction {
         let start = clock::now();
         let task = &self.task;
         let inner = &self.store.inner;
-        let history = inner.history.left(task, &self.version);
+        let history = self.horizons().await?;
         // A long merge leaves a slot for level 0.
         let slots = if task.levels.contains(&0) { executor.slots() } else { executor.slots() - 1 };
         let parts = futures::stream::iter(split::subcompactions(inner, &self.version, task, &history));

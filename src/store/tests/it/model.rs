@@ -314,17 +314,24 @@ impl StoreModel {
             (Some((past, at)), commit) => {
                 check_read(&mut self.rng, &past, &shown(&self.rows, table, commit.unwrap_or(0)), table, at.0).await
             }
+            (None, Some(_)) if table == FOLLOWED_TABLE => {
+                let has_expired = |commit: &u64| epoch < *commit && *commit <= self.horizon;
+                assert!(self.commits[domain].iter().any(has_expired), "no commit after {epoch} is as old as {}", self.horizon);
+            }
             (None, commit) => assert!(commit.is_none() || epoch < self.horizon, "epoch {epoch} is younger than {}", self.horizon),
         }
     }
 }
 
 /// Tables that retain history.
-const HISTORY_TABLES: [u32; 2] = [1, 3];
+const HISTORY_TABLES: [u32; 2] = [1, FOLLOWED_TABLE];
+/// It has a change feed.
+const FOLLOWED_TABLE: u32 = 3;
 
 async fn open(fixture: &StoreFixture, version: &Arc<StoreVersion>, horizon: u64) -> Store {
     let store = fixture.open(version.clone()).await;
     HISTORY_TABLES.iter().for_each(|table| store.keep_history(TableId(*table)));
+    store.keep_changes(|| [(TableId(FOLLOWED_TABLE), Epoch::MAX)].into());
     store.forget_before(Epoch(horizon));
     store
 }
