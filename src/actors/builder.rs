@@ -7,6 +7,7 @@ use crate::aligner::BarrierAligner;
 use crate::backfill_throttle::BackfillThrottle;
 use crate::chain::{OperatorChain, ShardContext, ShardFailure};
 use crate::collector::BarrierCollector;
+use crate::connector_options::{altered_connector, connector};
 use crate::difference::ShardDifference;
 use crate::dispatch::{ShardOutputs, is_connected};
 use crate::dml::DmlQueue;
@@ -20,6 +21,7 @@ use crate::sink_delivery::{SinkDelivery, SinkStats};
 use crate::state::StateReader;
 use crate::stats::{JobMetrics, ShardStats};
 use crate::task::{ShardIdentity, ShardTask, SourceActivity};
+use eddyline_env::{clock, failpoint};
 use eddyline_operators::models::vector_index;
 use eddyline_operators::{ShardSpec, SinkLogProgress, chain_operator, head_operator};
 use eddyline_protocol::control::{BuildJob, BuildRequest, ShardPlacement};
@@ -80,6 +82,9 @@ impl ShardRegistry {
         self.register(&plan, domain, attempt)?;
         // With an older store version, the state in newer files would appear to be missing.
         self.store().wait_for(version).await;
+        if failpoint::hit("actors_slow_build") {
+            clock::sleep(std::time::Duration::from_secs(1)).await;
+        }
         let started = match self.start(&plan) {
             Ok(started) => started,
             Err(error) => {
@@ -207,6 +212,10 @@ impl ShardRegistry {
                 let mut registry = self.entries();
                 if !registry.is_built_by(build.job.id, plan.attempt) {
                     return Err(reset_during_build());
+                }
+                // Under the registry's lock, so that a later change of the catalog finds the fragment.
+                if let Some(spec) = altered_connector(&self.config().catalog.borrow(), build.job.id, fragment) {
+                    entry.shards.iter().for_each(|shard| drop(shard.options.send_replace(spec.clone())));
                 }
                 registry.fragments.insert(fragment.id, entry);
                 started.extend(shards);
@@ -548,15 +557,6 @@ fn chain(spec: &ShardSpec<'_>, fragment: &Fragment, job: JobId) -> Result<(Opera
         }
     }
     Ok((chain, changes_level))
-}
-
-/// The source or sink connector of a fragment.
-pub(crate) fn connector(fragment: &Fragment) -> Option<&ConnectorSpec> {
-    match (&fragment.head, fragment.chain.last().map(|n| &n.kind)) {
-        (FragmentHead::Source { spec, .. }, _) => Some(spec),
-        (_, Some(OperatorKind::Sink(sink))) => Some(&sink.spec),
-        _ => None,
-    }
 }
 
 fn operators(fragment: &Fragment) -> String {

@@ -12,6 +12,7 @@ pub mod builder;
 pub mod chain;
 pub mod collector;
 pub mod compaction;
+mod connector_options;
 pub mod credit;
 mod delays;
 mod difference;

@@ -2,7 +2,6 @@
 
 use crate::arbiters::ArbiterPool;
 use crate::backfill_throttle::BackfillBudget;
-use crate::builder::connector;
 use crate::credit::ChannelBudget;
 use crate::exchange::{NoPeers, PeerDirectory};
 use crate::host::SingleThreadHost;
@@ -20,7 +19,7 @@ use eddyline_rpc::RpcStream;
 use eddyline_store::Store;
 use eddyline_types::{DomainId, Epoch, JobId, NodeId, ObjectId, Result, TableId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -173,48 +172,6 @@ impl StreamWorker {
     /// All shards, for the system catalog.
     pub fn shards(&self) -> Vec<ShardDetail> {
         self.shard_registry.shards()
-    }
-
-    /// Passes the catalog's current options to running connectors.
-    pub fn configure(&self, catalog: &Catalog, earlier: &Catalog) {
-        if catalog.jobs.ptr_eq(&earlier.jobs) {
-            return;
-        }
-        // By address, because RESUME may replace a job with an equal one.
-        let mut old = earlier.jobs.iter().peekable();
-        let is_replaced = |(id, job): &(&JobId, &Arc<_>)| {
-            std::iter::from_fn(|| old.next_if(|(old, _)| old <= id)).last().is_none_or(|(_, old)| !Arc::ptr_eq(old, job))
-        };
-        let replaced: Vec<_> = catalog.jobs.iter().filter(is_replaced).collect();
-        let mut registry = self.shard_registry.entries();
-        let mut specs = BTreeMap::new();
-        for (id, job) in replaced {
-            let Some(entry) = registry.jobs.get_mut(id).filter(|entry| !Arc::ptr_eq(&job.graph, &entry.job.graph)) else { continue };
-            entry.job = job.clone();
-            specs.extend(job.graph.fragments.iter().filter_map(|f| Some((f.id, connector(f)?.clone()))));
-        }
-        for (fragment, spec) in specs {
-            for shard in registry.fragments.get(&fragment).iter().flat_map(|f| &f.shards) {
-                // RESUME changes no option of a sink that has stopped by itself.
-                let is_stopped = shard.sink.as_ref().is_some_and(|sink| sink.is_stopped());
-                shard.options.send_if_modified(|old| std::mem::replace(old, spec.clone()) != spec || is_stopped);
-            }
-        }
-    }
-
-    /// Reopens the readers and writers whose secrets have new values.
-    pub fn reopen_for_secrets(&self, catalog: &Catalog, earlier: &Catalog) {
-        if catalog.secrets == earlier.secrets {
-            return;
-        }
-        let is_changed =
-            |name: &str| earlier.secrets.get(name).zip(catalog.secrets.get(name)).is_some_and(|(old, new)| old.sealed != new.sealed);
-        for shard in self.shard_registry.entries().fragments.values().flat_map(|fragment| &fragment.shards) {
-            shard.options.send_if_modified(|spec| {
-                let values = spec.options.values().chain(spec.encode_options.values());
-                values.filter_map(|value| eddyline_protocol::catalog::secret_name(value)).any(is_changed)
-            });
-        }
     }
 
     /// Progress of every job in its source splits.

@@ -1,7 +1,7 @@
-//! Authorizes the worker's connectors, and gives them their secrets, their column defaults and their changed options.
+//! Authorizes the worker's connectors, and gives them their secrets and their column defaults.
 
 use crate::config::Config;
-use eddyline_actors::{AlterSink, OpenEndpoint, OpenSink, OpenSource, SinkRequest, SourceOpenParams, StreamWorker};
+use eddyline_actors::{AlterSink, OpenEndpoint, OpenSink, OpenSource, SinkRequest, SourceOpenParams};
 use eddyline_connect::access::AccessPolicy;
 use eddyline_connect::cdc::CdcContext;
 use eddyline_connect::{ConnectorResources, ReaderStart, SecretVault, SinkWriterParams, open_when_allowed};
@@ -172,17 +172,5 @@ impl FrontendGuard {
 impl Drop for FrontendGuard {
     fn drop(&mut self) {
         self.0.send_replace(None);
-    }
-}
-
-/// Passes options changed by ALTER .. SET and ALTER SECRET to running connectors.
-pub(super) async fn propagate_options(worker: StreamWorker, meta: MetaHandle) {
-    let mut catalog = meta.watch_catalog();
-    let mut earlier = Arc::default();
-    while catalog.changed().await.is_ok() {
-        let now = catalog.borrow_and_update().clone();
-        worker.configure(&now, &earlier);
-        worker.reopen_for_secrets(&now, &earlier);
-        earlier = now;
     }
 }

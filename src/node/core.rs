@@ -5,7 +5,8 @@
 
 use super::backups::ContinuousBackup;
 use super::compactor::LeaseHolder;
-use super::connectors::{FrontendGuard, alter_sink, open_endpoint, open_sink, open_source, propagate_options};
+use super::connector_options::{AppliedOptions, OptionsWaiter};
+use super::connectors::{FrontendGuard, alter_sink, open_endpoint, open_sink, open_source};
 use super::dml_router::DmlRouter;
 use super::locks::LockService;
 use super::ownership::StoreOwnership;
@@ -86,6 +87,7 @@ struct CoreBuilder<'a> {
     store: Store,
     stores: Arc<StorePool>,
     shared_segments: SharedSegments,
+    applied_options: AppliedOptions,
     stop: CancellationToken,
 }
 
@@ -167,7 +169,7 @@ impl CoreBuilder<'_> {
             }
             None => meta.start(Arc::new(worker.clone()), for_meta, store.clone()).await.map_err(plain)?,
         }
-        self.background("connector-options", Box::pin(propagate_options(worker.clone(), meta.clone())));
+        self.background("connector-options", Box::pin(self.applied_options.clone().propagate(worker.clone(), meta.clone())));
         self.background("memory", Box::pin(memory::watch(worker.clone(), store.clone(), config.memory_limit_bytes)));
         Ok(worker)
     }
@@ -191,6 +193,7 @@ impl CoreBuilder<'_> {
     fn start_sessions(&self, worker: Option<&StreamWorker>) -> Result<(Frontend, Arc<NodeSystemState>)> {
         let (config, store, NodeContext { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
         let others = peers.as_ref().map(|peers| peers.nodes.clone());
+        let connectors = OptionsWaiter { meta: meta.clone(), local: self.applied_options.clone(), peers: others.clone() };
         let system = Arc::new(NodeSystemState::new(
             config,
             meta.clone(),
@@ -216,7 +219,7 @@ impl CoreBuilder<'_> {
             shared_segments: self.shared_segments.clone(),
             node: *node,
             limits,
-            coordinator: Arc::new(RaftMetaClient::new(meta.clone(), COMMIT_WAIT)),
+            coordinator: Arc::new(RaftMetaClient::new(meta.clone(), COMMIT_WAIT, Arc::new(connectors))),
             store: store.clone(),
             dml,
             system: system.clone(),
@@ -281,8 +284,16 @@ impl Core {
         let reader_grace = if base.peers.is_some() { infrastructure.reader_grace } else { Duration::ZERO };
         let store = Store::open(objects, StoreConfig { reader_grace, ..store_config(config) }, base.meta.version()).await.map_err(plain)?;
         let stores = StorePool::new(base.node, store.clone(), base.meta.clone(), base.peers.as_ref().map(|peers| peers.nodes.clone()));
-        let assembly =
-            CoreBuilder { shared_segments: SharedSegments::default(), config, base, store, stores, stop: CancellationToken::new() };
+        let applied_options = base.peers.as_ref().map(|peers| peers.services.applied_options.clone()).unwrap_or_default();
+        let assembly = CoreBuilder {
+            shared_segments: SharedSegments::default(),
+            applied_options,
+            config,
+            base,
+            store,
+            stores,
+            stop: CancellationToken::new(),
+        };
         assembly.follow_meta();
         let compacts = assembly.has(NodeRole::Compactor);
         let (lent, for_sinks) = watch::channel(None);

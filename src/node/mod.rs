@@ -6,6 +6,7 @@
 
 mod backups;
 mod compactor;
+mod connector_options;
 mod connectors;
 mod core;
 mod dml_router;

@@ -1,5 +1,6 @@
 //! A node's RPC handlers, and its connections to other nodes.
 
+use super::connector_options::AppliedOptions;
 use super::locks::{LOCKS, LockService};
 use super::stats::ComputeStats;
 use super::store_service::{COMPACT, REFILL, STORE_STATS, serve_compaction, serve_refill};
@@ -23,6 +24,8 @@ pub const WRITE: u32 = 0x201;
 pub const STATS: u32 = 0x203;
 /// RPC method that returns the delays in a node's shards. Earlier releases reject it.
 pub const DELAYS: u32 = 0x204;
+/// RPC method that returns when a node's connectors have the options of a catalog version. Earlier releases reject it.
+pub const WAIT_FOR_OPTIONS: u32 = 0x205;
 /// The table's queue has moved to another node. Internal: clients never see it.
 pub const WRONG_NODE: SqlState = SqlState("ED003");
 
@@ -32,12 +35,19 @@ pub struct NodeServices {
     worker: OnceLock<StreamWorker>,
     store: OnceLock<Store>,
     locks: OnceLock<Arc<LockService>>,
+    pub(super) applied_options: AppliedOptions,
 }
 
 impl NodeServices {
     /// `member`: if the node is a member of the meta group.
     pub fn new(member: Option<MemberService>) -> Self {
-        NodeServices { member, worker: OnceLock::new(), store: OnceLock::new(), locks: OnceLock::new() }
+        NodeServices {
+            member,
+            worker: OnceLock::new(),
+            store: OnceLock::new(),
+            locks: OnceLock::new(),
+            applied_options: AppliedOptions::default(),
+        }
     }
 
     /// Enables the RPCs of a compute node. Called once, at startup.
@@ -80,6 +90,9 @@ impl RpcHandler for NodeServices {
         }
         if method == STORE_STATS {
             return Ok(codec::encode(&self.store()?.stats())?.into());
+        }
+        if method == WAIT_FOR_OPTIONS {
+            return self.applied_options.wait_for(codec::decode(&payload)?).await.map(|()| Bytes::new());
         }
         if method == DELAYS {
             return Ok(codec::encode(&self.worker()?.delays())?.into());

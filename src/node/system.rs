@@ -26,7 +26,7 @@ const REFRESH: Duration = Duration::from_secs(1);
 /// How long a query waits for fresh statistics before it uses the cache.
 const QUERY_WAIT: Duration = Duration::from_millis(500);
 /// A node counts as unreachable after this long without contact with the leader.
-const UNREACHABLE_AFTER_MS: u64 = 5_000;
+pub(super) const UNREACHABLE_AFTER_MS: u64 = 5_000;
 
 #[derive(Default)]
 struct StatusCache {

@@ -4,10 +4,11 @@ use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
 use eddyline_protocol::backfill::JobOptions;
 use eddyline_protocol::catalog::{CatalogChange, SecretDef, secret_reference};
+use eddyline_protocol::codec::FUNCTION_REVISIONS;
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::sequence::Sequence;
-use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Relation};
+use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, FragmentHead, Relation};
 use eddyline_types::{JobId, ObjectId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -241,10 +242,18 @@ impl MetaState {
         Ok(ChangeOutcome::Done)
     }
 
+    /// Whether a connector was altered since a statement has `seen` it. A captured table has no connector of its own.
+    pub(crate) fn has_other_options(&self, known: &Relation, seen: &Relation) -> bool {
+        self.catalog.codec >= FUNCTION_REVISIONS
+            && known.cdc_source().is_none()
+            && known.spec.as_ref().zip(seen.spec.as_ref()).is_some_and(|(known, seen)| known.options != seen.options)
+    }
+
     /// Changes a table's columns. Relations with ids from `next_object` on are planned against the new columns.
     fn alter_table(&mut self, new: &Relation, graph: Option<&FragmentGraph>, from: &[ColumnDef]) -> Result<ChangeOutcome, ChangeRejection> {
         let changed = || ChangeRejection::new(RejectionCode::Changed, format!("table \"{}\" was altered concurrently", new.name));
-        let known = self.catalog.relations.get(&new.id).filter(|r| r.has_columns(from)).ok_or_else(changed)?;
+        let known =
+            self.catalog.relations.get(&new.id).filter(|r| r.has_columns(from) && !self.has_other_options(r, new)).ok_or_else(changed)?;
         // A transaction may reserve columns in a table that it has staged.
         let only_reserves = graph.is_some() && new.has_columns(from) && self.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS;
         if !self.catalog.staged.contains_key(&new.id) {
@@ -356,6 +365,22 @@ fn configure(catalog: &mut Catalog, id: ObjectId, options: BTreeMap<String, Stri
         let mut graph = job.graph.as_ref().clone();
         if graph.configure(id, &spec) {
             catalog.jobs.insert(job.id, Arc::new(eddyline_protocol::Job { graph: Arc::new(graph), ..job.as_ref().clone() }));
+        }
+    }
+}
+
+/// Gives a new job the current options of the sources that it reads: they may have been altered since it was planned.
+pub(crate) fn refresh_source_options(catalog: &mut Catalog, id: ObjectId) {
+    // A member of an earlier release would keep the planned options.
+    let Some(job) = catalog.jobs.get(&id.into()).filter(|_| catalog.codec >= FUNCTION_REVISIONS).cloned() else { return };
+    for fragment in &job.graph.fragments {
+        if let FragmentHead::Source { relation, spec, .. } = &fragment.head
+            && *relation != id
+            && let Some(current) = catalog.relations.get(relation).and_then(|source| source.spec.as_ref())
+            && current.options != spec.options
+            && let Some(job) = catalog.jobs.get_mut(&job.id)
+        {
+            Arc::make_mut(&mut Arc::make_mut(job).graph).configure(*relation, current);
         }
     }
 }

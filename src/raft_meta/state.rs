@@ -290,6 +290,10 @@ impl MetaState {
         if let Some(job) = job {
             catalog.jobs.insert(job.id, Arc::new(job));
         }
+        // A staged job may have options that its transaction has not committed yet.
+        if new.staging.is_none() {
+            crate::objects::refresh_source_options(catalog, id);
+        }
         self.start_subscription(id);
         Ok(ChangeOutcome::Created(id))
     }

@@ -3,6 +3,7 @@
 //! A session applies the same list to its own copy of the catalog ([`preview_catalog`]), so it sees exactly what its commit will produce.
 
 use crate::command::{ChangeOutcome, ChangeRejection, NewRelation, RejectionCode};
+use crate::objects::refresh_source_options;
 use crate::state::MetaState;
 use eddyline_protocol::catalog::{CatalogChange, Notification};
 use eddyline_protocol::plan::NextIds;
@@ -83,6 +84,7 @@ impl MetaState {
             self.check_place(&relation)?;
             let catalog = self.change_catalog();
             catalog.staged.remove(id);
+            refresh_source_options(catalog, *id);
             if let Some(privileges) = catalog.initial_acl(&relation) {
                 catalog.grants.insert(PrivilegeObject::Relation(*id), privileges);
             }
@@ -103,7 +105,8 @@ impl MetaState {
 
     pub(crate) fn expect(&self, seen: &Relation, readers: Option<&[ObjectId]>) -> Result<ChangeOutcome, ChangeRejection> {
         let known = self.published(seen.id)?;
-        if known.name != seen.name || known.rules != seen.rules || !known.has_columns(&seen.columns) {
+        let is_reconfigured = self.has_other_options(known, seen) || seen.spec.is_some() && known.definition != seen.definition;
+        if known.name != seen.name || known.rules != seen.rules || !known.has_columns(&seen.columns) || is_reconfigured {
             return Err(concurrent(format!("{} \"{}\" was altered concurrently", seen.kind.name(), seen.name)));
         }
         self.check_readers(known, |id| readers.is_none_or(|readers| readers.contains(&id))).map(|()| ChangeOutcome::Done)
@@ -122,6 +125,7 @@ impl MetaState {
             let catalog = self.change_catalog();
             let staging = catalog.staged.remove(new).ok_or_else(dropped)?;
             crate::replace::inherit_from_predecessor(catalog, *old, *new);
+            refresh_source_options(catalog, *new);
             match catalog.relations.get_mut(old).filter(|_| retires).map(Arc::make_mut) {
                 Some(index) => index.name = index.retired_name(),
                 None => drop(catalog.staged.insert(*old, StagingOwner { replaces: None, ..staging })),

@@ -72,7 +72,7 @@ pub use file_functions::inference_notices;
 pub use frontend::{ClientProtocol, DATABASE, Frontend, FrontendLimits, FrontendParts, SessionInfo, SessionOptions};
 pub use login::LoginCredentials;
 pub use login_throttle::LoginPermit;
-pub use meta::RaftMetaClient;
+pub use meta::{RaftMetaClient, RunningConnectors};
 pub use meta_client::MetaClient;
 pub use outcome::{CommandTag, Notice, NoticeSeverity, RowStream, StatementOutcome};
 pub use prepared::PreparedStatement;

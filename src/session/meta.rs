@@ -17,17 +17,33 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts of DROP .. CASCADE while dependents are created concurrently.
 const CASCADE_ATTEMPTS: usize = 10;
 
+/// The running sources and sinks of all nodes.
+#[async_trait]
+pub trait RunningConnectors: Send + Sync + 'static {
+    /// Waits until those on reachable nodes have the options and secrets of this node's catalog.
+    async fn wait_for_options(&self);
+}
+
+fn alters_connector(change: &CatalogChange) -> bool {
+    match change {
+        CatalogChange::Configure { .. } | CatalogChange::SetSecret(_, _, true) => true,
+        CatalogChange::Batch(changes) => changes.iter().any(alters_connector),
+        _ => false,
+    }
+}
+
 /// Meta's handle with the deadline of its waits.
 pub struct RaftMetaClient {
     meta: MetaHandle,
     /// Sessions time out earlier; this bounds the waits that they abandon.
     wait: Duration,
+    connectors: Arc<dyn RunningConnectors>,
 }
 
 impl RaftMetaClient {
     /// `wait`: the longest wait for a commit.
-    pub fn new(meta: MetaHandle, wait: Duration) -> Self {
-        RaftMetaClient { meta, wait }
+    pub fn new(meta: MetaHandle, wait: Duration, connectors: Arc<dyn RunningConnectors>) -> Self {
+        RaftMetaClient { meta, wait, connectors }
     }
 }
 
@@ -46,7 +62,16 @@ impl MetaClient for RaftMetaClient {
     }
 
     async fn request(&self, request: MetaRequest) -> Result<MetaReply> {
-        self.meta.request(request).await
+        let has_new_options = match &request {
+            MetaRequest::Catalog { change } => alters_connector(change),
+            MetaRequest::CloseGate { changes, .. } => changes.iter().flatten().any(alters_connector),
+            _ => false,
+        };
+        let reply = self.meta.request(request).await?;
+        if has_new_options {
+            self.connectors.wait_for_options().await;
+        }
+        Ok(reply)
     }
 
     async fn create(&self, token: u64, new: NewRelation) -> Result<ObjectId> {
@@ -84,7 +109,7 @@ impl MetaClient for RaftMetaClient {
     }
 
     async fn change_catalog(&self, change: CatalogChange) -> Result<()> {
-        self.meta.change_catalog(change).await
+        self.request(MetaRequest::Catalog { change: Box::new(change) }).await.map(drop)
     }
 
     async fn wait_collected(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()> {

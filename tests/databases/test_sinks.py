@@ -122,9 +122,7 @@ def test_each_change_arrives_once_through_kills_and_an_outage(kind, server):
     database.start()
     time.sleep(1)
     server.restart()
-    server.run("ALTER TABLE events PAUSE")
-    time.sleep(0.5)
-    server.run("FLUSH")
+    server.run("ALTER TABLE events PAUSE", "FLUSH")
     arrives(server, database, "SELECT * FROM totals", "SELECT * FROM totals")
     arrives(server, database, *["SELECT count(*), count(DISTINCT n), sum(n) FROM events"] * 2)
 

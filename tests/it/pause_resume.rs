@@ -23,8 +23,7 @@ async fn paused_sources_and_sinks_move_no_rows() {
     const COUNT: &str = "SELECT n FROM v";
     assert!(grows(&client, COUNT).await);
     run(&client, "ALTER SOURCE s PAUSE").await;
-    // Rows in flight still arrive.
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    run(&client, "FLUSH").await;
     assert!(!grows(&client, COUNT).await);
     run(&client, "ALTER SOURCE s PAUSE; FLUSH").await;
     let read = value(&client, COUNT).await;

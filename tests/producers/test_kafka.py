@@ -157,8 +157,6 @@ def test_a_recreated_topic_is_read_from_its_start(server, broker):
     server.run(f"CREATE TABLE t (id INT) WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE JSON")
     server.expect("SELECT count(*) FROM t", [("20",)])
     server.run("ALTER TABLE t PAUSE")
-    # The reader hears of it after the statement has returned.
-    time.sleep(1)
     broker.admin.delete_topics([topic])[topic].result()
     broker.produce(broker.topic(name=topic), [json.dumps({"id": id}) for id in range(100, 140)])
     server.run("ALTER TABLE t RESUME")

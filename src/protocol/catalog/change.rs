@@ -140,7 +140,8 @@ pub enum CatalogChange {
     Publish(Vec<ObjectId>),
     /// DROP of relations; refused while others depend on them.
     Drop(Vec<ObjectId>),
-    /// Refused unless a relation still has this name, these columns and these constraints.
+    /// Refused unless a relation still has this name, these columns and these constraints. If it is given with its connector, the
+    /// options and the definition count too.
     Expect {
         /// As the transaction saw it.
         relation: Box<Relation>,

@@ -101,6 +101,9 @@ impl DdlRun<'_> {
         if session.transaction.is_open() {
             new.staging = Some(StagingOwner { replaces, ..staging::begin(session, &new, cancel).await? });
         }
+        if eddyline_env::failpoint::hit("ddl.slow_create") {
+            clock::sleep(Duration::from_secs(1)).await;
+        }
         let id = create_or_cancel(session.frontend.coordinator(), &new, cancel).await?;
         session.transaction.created.extend(new.staging.map(|_| id));
         match &create.graph {

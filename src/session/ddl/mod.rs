@@ -3,6 +3,7 @@
 //! A single-step statement outside a transaction is one request to meta. Any other runs in a transaction: [`staging`] builds new relations
 //! invisibly, and `session_catalog` holds the changes until commit. [`create`] has CREATE, [`rows`] the steps over existing rows, [`replace`] the replacements.
 
+mod connector_options;
 pub(crate) mod create;
 pub(crate) mod database;
 mod locks;
@@ -20,7 +21,7 @@ use arrow::array::ArrayRef;
 use eddyline_protocol::catalog::{CatalogChange, SecretDef};
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_serving::CancelToken;
-use eddyline_sql::statement::{CreateRelation, DdlStatement, DdlStep, NEW_RELATION};
+use eddyline_sql::statement::{AlterConnector, CreateRelation, DdlStatement, DdlStep, NEW_RELATION};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
@@ -37,6 +38,8 @@ pub(crate) struct DdlRun<'a> {
     upstream: cdc::UpstreamConnection,
     /// See [`DdlStatement::resends_upserts`].
     resends_upserts: bool,
+    /// See [`DdlStatement::alter_connector`].
+    alter_connector: Option<&'a AlterConnector>,
     loaded: u64,
     /// The statement is a transaction of its own.
     is_autocommit: bool,
@@ -101,6 +104,7 @@ pub(crate) async fn run(
     let mut run = DdlRun::new(session, parameters, cancel);
     run.is_autocommit = is_own;
     run.resends_upserts = ddl.resends_upserts;
+    run.alter_connector = ddl.alter_connector.as_ref();
     run.notices.extend(ddl.notices.iter().map(Notice::notice));
     let done = run.steps(&ddl.steps).await;
     let DdlRun { session, cdc_relations, loaded, mut notices, .. } = run;
@@ -128,6 +132,7 @@ impl<'a> DdlRun<'a> {
             cdc_relations: Vec::new(),
             upstream: Default::default(),
             resends_upserts: false,
+            alter_connector: None,
             loaded: 0,
             is_autocommit: false,
             notices: Vec::new(),
@@ -180,6 +185,18 @@ impl<'a> DdlRun<'a> {
                 let spec = Some(ConnectorSpec { options: options.clone(), ..old.clone() });
                 let altered = Relation { spec, definition: definition.clone(), ..Relation::clone(&found) };
                 self.notices.extend(create::check_connector(self.session, &altered, Some(&old.options), self.cancel).await?);
+                let frontend = &self.session.frontend;
+                if let Some(changes) = self.alter_connector {
+                    if !self.session.transaction.is_open() {
+                        return self.cancel.race(connector_options::commit(&**frontend.coordinator(), &found, changes)).await;
+                    }
+                    change = changes.applied_to(&found);
+                }
+                if let Some(expected) =
+                    connector_options::expect(&frontend.catalog(), &found).filter(|_| self.session.transaction.is_open())
+                {
+                    self.session.view.push(expected)?;
+                }
             }
             CatalogChange::Comment { relation, .. } => *relation = self.relation(*relation)?.id,
             CatalogChange::SetParallelism { shards: shards @ 0, .. } => *shards = self.session.frontend.coordinator().parallelism(),

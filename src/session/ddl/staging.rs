@@ -91,9 +91,14 @@ pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: 
     if fits(&new.columns, &old.columns) {
         return Ok(());
     }
-    let Some(graph) = session.view.changes().into_iter().rev().find_map(plan) else { return Ok(()) };
+    let Some(mut graph) = session.view.changes().into_iter().rev().find_map(plan) else { return Ok(()) };
     session.view.check()?;
     fail_point("reserving")?;
+    // The plan may have connector options that the transaction has not committed.
+    if let Some(spec) = &old.spec {
+        graph.configure(table, spec);
+        graph.configure(NEW_RELATION, spec);
+    }
     let stored = |(position, column): (usize, &ColumnDef)| match old.columns.get(position) {
         Some(known) if column.nullable => known.loosened(),
         Some(known) => known.clone(),

@@ -8,6 +8,7 @@ use eddyline_expr::bound::BoundQuery;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{FragmentGraph, Relation};
 use eddyline_types::ObjectId;
+use std::collections::BTreeMap;
 
 /// A catalog change, as steps that commit atomically.
 #[derive(Clone, Debug)]
@@ -24,6 +25,31 @@ pub struct DdlStatement {
     pub resends_upserts: bool,
     /// Types of `$1`, `$2`, ... in what is loaded.
     pub parameters: Vec<DataType>,
+    /// Set if the statement only alters a connector. Its step then has the options that result from the catalog at binding.
+    pub alter_connector: Option<AlterConnector>,
+}
+
+/// What ALTER .. SET, PAUSE or RESUME does to a connector.
+#[derive(Clone, Debug)]
+pub struct AlterConnector {
+    /// `None` restores an option's default.
+    pub values: BTreeMap<String, Option<String>>,
+    /// The statement as `SHOW CREATE` lists it.
+    pub statement: String,
+}
+
+impl AlterConnector {
+    /// The catalog change for this state of the relation.
+    pub fn applied_to(&self, relation: &Relation) -> CatalogChange {
+        let mut options = relation.spec.as_ref().map(|spec| spec.options.clone()).unwrap_or_default();
+        for (name, value) in &self.values {
+            match value {
+                Some(value) => options.insert(name.clone(), value.clone()),
+                None => options.remove(name),
+            };
+        }
+        CatalogChange::Configure { relation: relation.id, options, definition: format!("{};\n{}", relation.definition, self.statement) }
+    }
 }
 
 /// One step.
@@ -124,7 +150,15 @@ impl CreateRelation {
 impl DdlStatement {
     /// A statement without notices and parameters.
     pub fn new(tag: impl Into<String>, steps: Vec<DdlStep>) -> Self {
-        DdlStatement { tag: tag.into(), steps, notices: Vec::new(), is_lenient: false, resends_upserts: false, parameters: Vec::new() }
+        DdlStatement {
+            tag: tag.into(),
+            steps,
+            notices: Vec::new(),
+            is_lenient: false,
+            resends_upserts: false,
+            parameters: Vec::new(),
+            alter_connector: None,
+        }
     }
 
     /// A statement that is one change.

@@ -11,7 +11,7 @@ mod transaction;
 
 pub use admin::{AdminCommand, CommandDescription};
 pub use copy::{CopyColumns, CopyIn, CopyOptions};
-pub use ddl::{CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule};
+pub use ddl::{AlterConnector, CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule};
 pub use discovery::DiscoveredSchema;
 pub use eddyline_protocol::control::DmlKind;
 pub use transaction::{IsolationLevel, SavepointKind, TableLock, TransactionModes, TransactionStatement};

@@ -4,7 +4,7 @@ use crate::bind::Binder;
 use crate::bind::names::quoted;
 use crate::bind::privileges::alter_tag;
 use crate::parse::ObjectTree;
-use crate::statement::{BoundStatement, DdlStatement, ReplaySpec};
+use crate::statement::{AlterConnector, BoundStatement, DdlStatement, ReplaySpec};
 use eddyline_protocol::catalog::{CatalogChange, ConnectionDef, secret_name};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ConnectorSpec, Relation, RelationKind};
@@ -120,23 +120,16 @@ fn configure(
     changes: &BTreeMap<String, Option<String>>,
 ) -> Result<BoundStatement> {
     let relation = binder.relation(name)?;
-    let spec = connector_of(&relation, kind)?;
-    let mut options = spec.options.clone();
-    for (name, value) in changes {
-        match value {
-            Some(value) => options.insert(name.clone(), value.clone()),
-            None => options.remove(name),
-        };
-    }
+    connector_of(&relation, kind)?;
     check_secrets(binder, &changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect())?;
     let tag = match kind {
         RelationKind::Source => "ALTER SOURCE",
         RelationKind::Sink => "ALTER SINK",
         _ => "ALTER TABLE",
     };
-    let definition = format!("{};\n{}", relation.definition, super::redaction::definition(kind, &binder.parsed.text));
-    let change = CatalogChange::Configure { relation: relation.id, options, definition };
-    Ok(DdlStatement::of_change(tag, change, false).into())
+    let changes = AlterConnector { values: changes.clone(), statement: super::redaction::definition(kind, &binder.parsed.text) };
+    let statement = DdlStatement::of_change(tag, changes.applied_to(&relation), false);
+    Ok(DdlStatement { alter_connector: Some(changes), ..statement }.into())
 }
 
 /// REPLAY ERRORS: decodes the failed messages of a source or table again and inserts them into a table.
