@@ -278,7 +278,17 @@ impl MetaState {
         let graph = match graph {
             Some(graph) => {
                 let (mut graph, job) = (graph.clone(), job.ok_or_else(changed)?);
-                if !graph.take_over(job.id, &job.graph, |upstream| self.catalog.output_of(upstream)) {
+                // A connector's rows get their reserved and generated columns from a projection, which the old plan may lack.
+                let may_project = self.catalog.codec >= FUNCTION_REVISIONS
+                    && new.spec.is_some()
+                    && known.columns.iter().chain(&new.columns).any(|column| column.is_reserved() || column.generated.is_some());
+                let output_of = |upstream| self.catalog.output_of(upstream);
+                let fits = if may_project {
+                    graph.adopt_ids(job.id, &job.graph, output_of)
+                } else {
+                    graph.take_over(job.id, &job.graph, output_of)
+                };
+                if !fits {
                     let mut rejection = ChangeRejection::new(RejectionCode::NotReady, format!("table \"{}\" cannot be altered", new.name));
                     rejection.detail = Some("Its plan was created by an older release and has a different structure.".into());
                     rejection.hint = Some("Create another table with these columns, and INSERT INTO .. SELECT.".into());

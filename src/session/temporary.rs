@@ -34,6 +34,7 @@ impl Frontend {
     pub fn drop_temporary(&self, of: Option<&str>) {
         if of.is_none() {
             self.discard_staged(None, std::time::Duration::ZERO);
+            self.restore_all_connector_columns();
             self.resume_replacements();
         }
         let catalog = self.catalog();

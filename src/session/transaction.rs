@@ -51,6 +51,8 @@ pub struct SessionTransaction {
     pub(crate) deferred: DeferredConstraints,
     /// The ID under which it stages relations, assigned on first use.
     pub(crate) staging: Option<u64>,
+    /// Closes when the transaction ends, in whatever way.
+    pub(crate) lifetime: tokio::sync::watch::Sender<()>,
     /// Its staged relations, which no other session can write.
     pub(crate) created: Vec<ObjectId>,
     /// Tables with ON COMMIT DROP.

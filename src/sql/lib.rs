@@ -28,4 +28,4 @@ pub use parse::{parse, parse_within, weight};
 pub use statement::{BindContext, BoundStatement, NoSystemTables, ParsedStatement, SystemTables};
 pub use stream::explain::without_marks;
 pub use stream::rewire;
-pub use stream::table::{column_default, missing_value};
+pub use stream::table::{column_default, missing_value, replan_table};

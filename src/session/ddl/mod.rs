@@ -3,6 +3,7 @@
 //! A single-step statement outside a transaction is one request to meta. Any other runs in a transaction: [`staging`] builds new relations
 //! invisibly, and `session_catalog` holds the changes until commit. [`create`] has CREATE, [`rows`] the steps over existing rows, [`replace`] the replacements.
 
+mod connector_columns;
 mod connector_options;
 pub(crate) mod create;
 pub(crate) mod database;

@@ -3,7 +3,7 @@
 //! A new relation is built at once, but staged: it runs and has no name. A table gets the storage for new columns only when rows or jobs need it, as
 //! reserved columns. Neither is visible, so a crash at any point leaves the catalog as it was.
 
-use super::DdlRun;
+use super::{DdlRun, connector_columns};
 use crate::frontend::Frontend;
 use crate::outcome::Notice;
 use crate::run::{cdc, idempotency};
@@ -11,7 +11,7 @@ use crate::session::Session;
 use crate::write::commit::fail_point;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::catalog::{CatalogChange, secret_name};
-use eddyline_protocol::codec::ONLINE_CHANGES;
+use eddyline_protocol::codec::{FUNCTION_REVISIONS, ONLINE_CHANGES};
 use eddyline_protocol::staging::StagingOwner;
 use eddyline_protocol::{Catalog, ColumnDef, JobStatus, Relation, RelationKind};
 use eddyline_raft_meta::command::NewRelation;
@@ -26,9 +26,9 @@ use std::time::Duration;
 pub(super) const GRACE: Duration = Duration::from_secs(3);
 /// How long a rollback waits for meta; what is staged is invisible anyway.
 const DISCARD_WAIT: Duration = Duration::from_secs(5);
-/// Retry interval for discarding staged relations.
-const RETRY: Duration = Duration::from_secs(2);
-const RETRIES: usize = 100;
+/// Retry interval for undoing what a transaction has left behind.
+pub(super) const RETRY: Duration = Duration::from_secs(2);
+pub(super) const RETRIES: usize = 100;
 
 /// Makes the commit fail if somebody else alters a relation before it, or, with `readers`, creates something that reads it.
 fn expect(session: &Session, id: ObjectId, readers: bool) -> Result<()> {
@@ -94,17 +94,16 @@ pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: 
     let Some(mut graph) = session.view.changes().into_iter().rev().find_map(plan) else { return Ok(()) };
     session.view.check()?;
     fail_point("reserving")?;
-    // The plan may have connector options that the transaction has not committed.
-    if let Some(spec) = &old.spec {
-        graph.configure(table, spec);
-        graph.configure(NEW_RELATION, spec);
-    }
     let stored = |(position, column): (usize, &ColumnDef)| match old.columns.get(position) {
         Some(known) if column.nullable => known.loosened(),
         Some(known) => known.clone(),
         None => column.reserved(position),
     };
     let relation = Box::new(Relation { columns: new.columns.iter().enumerate().map(stored).collect(), ..Relation::clone(old) });
+    if connector_columns::has_reader(old) && committed.codec >= FUNCTION_REVISIONS && !committed.staged.contains_key(&table) {
+        *graph = connector_columns::interim_plan(&committed, &relation, new)?;
+        session.frontend.restore_connector_columns(table, Some(session.transaction.lifetime.subscribe()));
+    }
     let change = CatalogChange::AlterTable { relation, graph: Some(graph), from: old.columns.clone() };
     cancel.race(session.frontend.coordinator().change_catalog(change)).await?;
     session.view.check()
@@ -135,6 +134,12 @@ pub(crate) async fn prepare_commit(session: &mut Session, cancel: &CancelToken) 
         }
         if run.session.transaction.changes().of(table.id).is_some() {
             reserve_columns(run.session, table.id, cancel).await?;
+        }
+        // A plan from before a savepoint lacks the storage that was reserved after it.
+        if catalog.codec >= FUNCTION_REVISIONS
+            && let Some(change) = connector_columns::repair(&run.session.view.stored(), table.id)?
+        {
+            run.session.view.push(change)?;
         }
     }
     super::replace::catch_up::before_commit(session, cancel).await?;

@@ -9,8 +9,8 @@ use crate::bind::{Binder, parse_stored_expr};
 use crate::encode::encode_expr;
 use crate::statement::{NEW_RELATION, NoSystemTables, ROW_ID};
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::DFSchema;
-use datafusion::logical_expr::{Expr as Logical, Volatility};
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::{Expr as Logical, Volatility, lit};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::processing_time::PROCTIME;
 use eddyline_expr::walk::WalkTree;
@@ -69,15 +69,21 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
         append_only: !spec.retracts(),
         dist: RowDistribution::Any,
     };
-    if relation.columns.iter().all(|c| c.generated.is_none()) {
+    if relation.columns.iter().all(|c| c.generated.is_none() && !c.is_reserved()) {
         return Ok(source);
     }
     let base = DFSchema::try_from(source.arrow_schema().as_ref().clone()).map_err(from_datafusion)?;
     let catalog = Catalog::default();
     let (mut exprs, mut plain, mut fields) = (Vec::new(), Vec::new(), Vec::new());
-    for column in relation.columns.iter().filter(|c| !c.hidden || c.generated.is_some() || (need_key && c.is_row_id())) {
+    for column in relation.columns.iter().filter(|c| !c.hidden || c.generated.is_some() || c.is_reserved() || (need_key && c.is_row_id())) {
         let field = Field::new(&column.name, column.data_type.clone(), column.nullable);
         match &column.generated {
+            // As in the rows that were stored before it.
+            None if column.is_reserved() => {
+                let value = initial_default::column(initial_default::stored_schema(std::slice::from_ref(column)).field(0), 1)?;
+                exprs.push(encode_expr(&lit(ScalarValue::try_from_array(&value, 0).map_err(from_datafusion)?), &base)?);
+                plain.push(None);
+            }
             None => {
                 let position = source.schema.iter().position(|f| *f.name() == column.name);
                 let position = position.ok_or_else(|| Error::internal(format!("column {} is not read", column.name)))?;
@@ -163,7 +169,12 @@ pub(crate) fn standalone(
 
 /// The job of a table: what INSERT sends and what its connector reads, spread by the key, into the table.
 pub(crate) fn plan_table(binder: &Binder<'_>, relation: &Relation) -> Result<FragmentGraph> {
-    table_graph(relation, relation.rules.distribution.unwrap_or_else(|| keys::distributed_columns(binder.context.catalog, relation)))
+    replan_table(binder.context.catalog, relation)
+}
+
+/// The same outside a statement.
+pub fn replan_table(catalog: &Catalog, relation: &Relation) -> Result<FragmentGraph> {
+    table_graph(relation, relation.rules.distribution.unwrap_or_else(|| keys::distributed_columns(catalog, relation)))
 }
 
 /// The same, distributed by at most the first `distributed` columns of the key.
