@@ -99,8 +99,9 @@ impl MetaClient for FakeCluster {
         Ok(())
     }
 
-    async fn wait_committed(&self, _: JobId, _: u64, _: Epoch) -> Result<()> {
-        Ok(())
+    async fn wait_committed(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()> {
+        let is_lost = self.state.lock().frontiers.jobs.get(&job).is_some_and(|now| now.generation > generation && now.committed < epoch);
+        if is_lost { Err(Error::user(SqlState::SERIALIZATION_FAILURE, "the epoch was rolled back")) } else { Ok(()) }
     }
 
     async fn backup(&self) -> Result<(Arc<StoreVersion>, Vec<u8>)> {

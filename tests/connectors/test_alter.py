@@ -14,13 +14,6 @@ GENERATED = "(id BIGINT) WITH (connector = 'datagen', datagen.rows.per.second = 
 VIEW = "MATERIALIZED VIEW v AS SELECT count(*) FROM s"
 
 
-def start(folder, **variables):
-    server = Server(folder, **variables)
-    # ALTER restarts jobs from their last checkpoint: a session that has read later rows would get 40001.
-    server.run("SET read_freshness = committed")
-    return server
-
-
 def check_paused_and_resume(server, kind="SOURCE"):
     server.run("FLUSH")
     paused = server.rows("TABLE v")
@@ -32,7 +25,7 @@ def check_paused_and_resume(server, kind="SOURCE"):
 
 
 def test_a_pause_waits_for_a_slow_node(tmp_path):
-    server = start(tmp_path, EDDYLINE_FAILPOINTS="node.slow_options=error")
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS="node.slow_options=error")
     server.run(f"CREATE SOURCE s {GENERATED}", f"CREATE {VIEW}", "CREATE TABLE t (id INT) APPEND ONLY", "CREATE TABLE copy (id INT)")
     for statements in ["{}", "BEGIN; {}; COMMIT", "BEGIN; INSERT INTO t VALUES (1); {}; COMMIT"]:
         server.run(statements.format("ALTER SOURCE s PAUSE"))
@@ -47,7 +40,7 @@ def test_a_pause_waits_for_a_slow_node(tmp_path):
 
 @pytest.mark.parametrize("fail_point", ["ddl.slow_create", "actors_slow_build"])
 def test_a_pause_reaches_a_view_that_is_being_planned_or_built(tmp_path, fail_point):
-    server = start(tmp_path, EDDYLINE_FAILPOINTS=f"{fail_point}=error")
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS=f"{fail_point}=error")
     server.run(f"CREATE SOURCE s {GENERATED}", f"CREATE SOURCE unread {GENERATED}")
     recreate = f"BEGIN; DROP MATERIALIZED VIEW v; CREATE {VIEW}; COMMIT"
     with ThreadPoolExecutor() as pool, connect(server.url) as other:
@@ -64,7 +57,7 @@ def test_a_pause_reaches_a_view_that_is_being_planned_or_built(tmp_path, fail_po
 
 @pytest.mark.parametrize("kind", ["SOURCE", "TABLE"])
 def test_a_transaction_does_not_undo_a_pause(tmp_path, kind):
-    server = start(tmp_path)
+    server = Server(tmp_path)
     server.run(f"CREATE {kind} s {GENERATED}", f"CREATE {VIEW}")
     with connect(server.url) as other:
         for change in ["ADD COLUMN n INT", "SET source_rate_limit = 500"]:
@@ -75,7 +68,7 @@ def test_a_transaction_does_not_undo_a_pause(tmp_path, kind):
 
 
 def test_a_pause_beside_a_new_column_takes_effect_only_if_committed(tmp_path):
-    server = start(tmp_path)
+    server = Server(tmp_path)
     server.run(f"CREATE TABLE s {GENERATED}", f"CREATE {VIEW}")
     statements = ["BEGIN", "ALTER TABLE s PAUSE", "ALTER TABLE s ADD COLUMN n INT", "CREATE MATERIALIZED VIEW w AS SELECT max(n) FROM s"]
     server.run(*statements, "ROLLBACK", "FLUSH")
@@ -90,7 +83,7 @@ def test_concurrent_statements_keep_each_others_options(tmp_path):
             for limit in range(1000, 1020):
                 other.execute(f"ALTER SOURCE s SET source_rate_limit = {limit}")
 
-    server = start(tmp_path)
+    server = Server(tmp_path)
     server.run(f"CREATE SOURCE s {GENERATED}", f"CREATE {VIEW}")
     with ThreadPoolExecutor() as pool:
         setting = pool.submit(set_limits)
@@ -111,7 +104,7 @@ def test_a_connector_forgets_a_column_that_was_rolled_back(tmp_path, folder, col
         time.sleep(0.3)
         return server.rows("SELECT count(*) > 0 FROM s WHERE id > 0")
 
-    server, numbers = start(tmp_path), itertools.count(1)
+    server, numbers = Server(tmp_path), itertools.count(1)
     server.run(f"CREATE TABLE s ({columns}, name TEXT NOT NULL) WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON")
     other = connect(server.url)
     other.execute("BEGIN; SAVEPOINT before; ALTER TABLE s ADD COLUMN n INT NOT NULL, ALTER name DROP NOT NULL")
@@ -131,7 +124,7 @@ def test_a_connector_forgets_a_column_that_was_rolled_back(tmp_path, folder, col
 
 @pytest.mark.parametrize("end", ["ROLLBACK", "COMMIT", "ROLLBACK TO before; COMMIT"])
 def test_a_connector_reads_the_committed_columns_until_the_commit(tmp_path, folder, end):
-    server = start(tmp_path)
+    server = Server(tmp_path)
     source = f"WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON"
     server.run(f"CREATE TABLE s (id INT, name VARCHAR(3) NOT NULL DEFAULT 'old') {source}")
     types = ["NUMERIC DEFAULT 1.50", "JSONB DEFAULT '[1]'", "INT[] DEFAULT '{1}'", "UUID", "INTERVAL", "TIMESTAMPTZ", "VECTOR(2)", "STRUCT<a INT>"]
@@ -152,7 +145,17 @@ def test_a_connector_reads_the_committed_columns_until_the_commit(tmp_path, fold
 
 
 def test_a_table_with_a_connector_gets_its_first_generated_column(tmp_path):
-    server = start(tmp_path)
+    server = Server(tmp_path)
     server.run(f"CREATE TABLE s {GENERATED}", "ALTER TABLE s ADD half BIGINT AS id / 2", "FLUSH")
     server.expect("SELECT count(*) FROM s", server.rows("SELECT count(*) FROM s").__ne__)
     assert server.rows("SELECT id FROM s WHERE half IS DISTINCT FROM id / 2") == []
+
+
+def test_a_restart_for_an_alter_fails_no_reader(tmp_path):
+    server = Server(tmp_path)
+    server.run(f"CREATE TABLE s {GENERATED}")
+    for number in range(10):
+        time.sleep(0.15)
+        [(before,)] = server.rows("SELECT count(*) FROM s")
+        server.run(f"ALTER TABLE s ADD c{number} INT")
+        assert server.rows(f"SELECT count(*) >= {before} FROM s") == [("t",)]

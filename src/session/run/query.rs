@@ -17,6 +17,7 @@ use eddyline_sql::statement::{KeyLookup, LookupValue, SelectQuery};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use futures::StreamExt;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// Runs a SELECT.
 pub(crate) async fn select(
@@ -163,6 +164,9 @@ pub(crate) fn latest(session: &Session, reads: &[ObjectId]) -> Result<ReadPoint>
     Ok(point.with_changes(session.transaction.changes().clone()))
 }
 
+/// An earlier read counts as rolled back unless meta confirms its commit in this time.
+const OUTCOME_WAIT: Duration = Duration::from_secs(2);
+
 async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshness, cancel: &CancelToken) -> Result<ReadPoint> {
     if let limit @ 1.. = session.variables.millis("max_staleness") {
         cancel.race(Box::pin(crate::health::check_staleness(session, reads, limit))).await?;
@@ -195,8 +199,12 @@ async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshn
             session.transaction.read_early.insert(*id);
         }
         let before = session.seen.insert(job, read);
-        if before.is_some_and(|b| b.generation != frontier.generation && b.collected > b.committed) {
-            return Err(rolled_back());
+        if let Some(before) = before.filter(|b| b.generation != frontier.generation && b.collected > b.committed) {
+            // A restart for an ALTER commits everything first.
+            let outcome = session.frontend.coordinator().wait_committed(job, before.generation, before.collected);
+            if !matches!(clock::timeout(OUTCOME_WAIT, outcome).await, Some(Ok(()))) {
+                return Err(rolled_back());
+            }
         }
     }
     Ok(point.with_changes(session.transaction.changes().clone()))
