@@ -159,3 +159,32 @@ def test_a_restart_for_an_alter_fails_no_reader(tmp_path):
         [(before,)] = server.rows("SELECT count(*) FROM s")
         server.run(f"ALTER TABLE s ADD c{number} INT")
         assert server.rows(f"SELECT count(*) >= {before} FROM s") == [("t",)]
+
+
+@pytest.mark.parametrize(
+    ("column", "before", "end"),
+    [
+        ("m", "", "COMMIT"),
+        ("m", "", "ROLLBACK"),
+        ("m", f"ALTER TABLE s ADD n INT; CREATE {VIEW};", "COMMIT"),
+        ("n", "ALTER TABLE s ADD n INT; UPDATE s SET n = 1;", "COMMIT"),
+        ("n", f"ALTER TABLE s ADD n INT; CREATE {VIEW}; UPDATE s SET n = 1;", "COMMIT"),
+    ],
+)
+def test_a_connector_stores_no_null_after_set_not_null(tmp_path, folder, column, before, end):
+    def accepts_null():
+        (folder / f"{next(numbers)}.json").write_text('{"id": 3}\n')
+        time.sleep(0.3)
+        return server.rows("SELECT id FROM s WHERE m IS NULL")
+
+    server, numbers = Server(tmp_path), itertools.count()
+    server.run(f"CREATE TABLE s (id INT PRIMARY KEY, m INT) WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON")
+    server.run("INSERT INTO s VALUES (0, 1)")
+    with connect(server.url) as other:
+        other.execute(f"BEGIN; {before} ALTER TABLE s ALTER {column} SET NOT NULL")
+        (folder / "a.json").write_text('{"id": 1}\n{"id": 2, "m": 7, "n": 7}\n')
+        server.expect("SELECT max(id) FROM s", [("2",)])
+        other.execute(end)
+    assert server.rows(f"SELECT id, {column} FROM s ORDER BY id") == [("0", "1"), ("2", "7")]
+    if end == "ROLLBACK":
+        until(accepts_null, [("3",)])

@@ -1,7 +1,7 @@
 //! The plan of a table with a connector while a transaction alters it, and after a rollback.
 //!
-//! Until the commit, the connector reads records as the committed table does. The exception is a new column that needs a value for
-//! each row: the connector supplies it at once, and must stop after a rollback.
+//! Until the commit, the connector reads records as the committed table does. The exceptions are NOT NULL and a new column that
+//! needs a value for each row: the connector applies them at once, and must stop after a rollback.
 
 use crate::frontend::Frontend;
 use crate::run::idempotency::internal_session;
@@ -9,6 +9,7 @@ use crate::write::locks;
 use arrow::array::BinaryArray;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::codec::FUNCTION_REVISIONS;
 use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget};
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::{Catalog, ColumnDef, ConnectorSpec, Fragment, FragmentGraph, FragmentHead, JobStatus, Relation, RelationKind};
@@ -17,8 +18,15 @@ use eddyline_types::{ObjectId, Result};
 use tokio::sync::watch;
 
 /// Whether a relation is a table whose own job reads a connector.
-pub(super) fn has_reader(table: &Relation) -> bool {
+fn has_reader(table: &Relation) -> bool {
     table.kind == RelationKind::Table && table.cdc_source().is_none() && table.spec.as_ref().is_some_and(|spec| !spec.is_pushed())
+}
+
+/// Whether [`interim_plan`] applies to a table. Meta members of earlier releases would refuse it.
+pub(super) fn has_interim_plan(committed: &Catalog, id: ObjectId) -> bool {
+    committed.codec >= FUNCTION_REVISIONS
+        && !committed.staged.contains_key(&id)
+        && committed.relations.get(&id).is_some_and(|table| has_reader(table))
 }
 
 /// The plan for a table that has `reserved` storage for the columns of a transaction's `draft`.
@@ -32,6 +40,14 @@ pub(super) fn interim_plan(catalog: &Catalog, reserved: &Relation, draft: &Relat
         }
         if let Some((spec, drafted)) = table.spec.as_mut().zip(draft.spec.as_ref()) {
             spec.columns.extend(drafted.columns.iter().skip(spec.columns.len()).cloned());
+        }
+    }
+    if let Some((spec, drafted)) = table.spec.as_mut().zip(draft.spec.as_ref()) {
+        for (read, column) in
+            spec.columns.iter_mut().zip(&drafted.columns).filter(|(read, column)| column.is_required() && !read.is_required())
+        {
+            read.required = true;
+            read.default.clone_from(&column.default);
         }
     }
     eddyline_sql::replan_table(catalog, &table)

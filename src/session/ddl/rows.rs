@@ -1,6 +1,6 @@
 //! The steps of DDL that read or write all rows of a table. They read the newest rows, whatever the transaction's snapshot: the table is locked.
 
-use super::{DdlRun, staging};
+use super::{DdlRun, connector_columns, staging};
 use crate::run::query;
 use crate::write::bulk::{self, BulkWrite, WriteChecks};
 use crate::write::request::CommitRequest;
@@ -130,6 +130,17 @@ impl DdlRun<'_> {
 
     /// Checks all rows of a table.
     pub(super) async fn validate(&mut self, table: ObjectId, rule: &ValidationRule) -> Result<()> {
+        self.validate_rows(table, rule).await?;
+        let table = self.relation(table)?;
+        // No lock stops a connector. It enforces NOT NULL only now, so that a statement which fails anyway rejects no record.
+        if matches!(rule, ValidationRule::NotNull(_)) && connector_columns::has_interim_plan(&self.session.frontend.catalog(), table.id) {
+            staging::prepare_job(self.session, table.id, self.cancel).await?;
+            self.validate_rows(table.id, rule).await?;
+        }
+        Ok(())
+    }
+
+    async fn validate_rows(&mut self, table: ObjectId, rule: &ValidationRule) -> Result<()> {
         let table = self.relation(table)?;
         let key = table.rules.foreign_keys.iter().find(|key| matches!(rule, ValidationRule::Constraint(name) if key.name == *name));
         let point = query::latest(self.session, &[table.id, key.map_or(table.id, |key| key.parent)])?;

@@ -83,14 +83,19 @@ fn fits(columns: &[ColumnDef], stored: &[ColumnDef]) -> bool {
 /// Reserves storage for the columns that the transaction adds to a table.
 pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: &CancelToken) -> Result<()> {
     let (draft, committed) = (session.view.stored(), session.frontend.catalog());
+    let has_room =
+        draft.relations.get(&table).zip(committed.relations.get(&table)).is_none_or(|(new, old)| fits(&new.columns, &old.columns));
+    if has_room { Ok(()) } else { prepare_job(session, table, cancel).await }
+}
+
+/// Restarts a table's job with the storage and the plan that the transaction needs before its commit.
+pub(super) async fn prepare_job(session: &Session, table: ObjectId, cancel: &CancelToken) -> Result<()> {
+    let (draft, committed) = (session.view.stored(), session.frontend.catalog());
     let Some((new, old)) = draft.relations.get(&table).zip(committed.relations.get(&table)) else { return Ok(()) };
     let plan = |change: CatalogChange| match change {
         CatalogChange::AlterTable { relation, graph, .. } if relation.id == table => graph,
         _ => None,
     };
-    if fits(&new.columns, &old.columns) {
-        return Ok(());
-    }
     let Some(mut graph) = session.view.changes().into_iter().rev().find_map(plan) else { return Ok(()) };
     session.view.check()?;
     fail_point("reserving")?;
@@ -100,7 +105,7 @@ pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: 
         None => column.reserved(position),
     };
     let relation = Box::new(Relation { columns: new.columns.iter().enumerate().map(stored).collect(), ..Relation::clone(old) });
-    if connector_columns::has_reader(old) && committed.codec >= FUNCTION_REVISIONS && !committed.staged.contains_key(&table) {
+    if connector_columns::has_interim_plan(&committed, table) {
         *graph = connector_columns::interim_plan(&committed, &relation, new)?;
         session.frontend.restore_connector_columns(table, Some(session.transaction.lifetime.subscribe()));
     }
