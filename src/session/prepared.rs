@@ -103,12 +103,19 @@ impl PreparedStatement {
     }
 
     pub(crate) fn is_current(&self, session: &Session) -> bool {
-        // Advancing a sequence does not change the catalog version.
-        let has_position = |step: &DdlStep| matches!(step, DdlStep::Change(CatalogChange::SetSequence { .. }));
+        let is_bound_at_execution = |step: &DdlStep| match step {
+            // Advancing a sequence does not change the catalog version.
+            DdlStep::Change(CatalogChange::SetSequence { .. }) => true,
+            // The default may read the time of the transaction.
+            DdlStep::Change(CatalogChange::AlterTable { relation, from, .. }) => {
+                relation.columns.iter().skip(from.len()).any(|column| column.initial_default.is_some())
+            }
+            _ => false,
+        };
         session.view.version() == self.catalog_version
             && !self.has_time
             && *session.variables.all() == self.settings
-            && !matches!(&*self.plan, BoundStatement::Ddl(ddl) if ddl.steps.iter().any(has_position))
+            && !matches!(&*self.plan, BoundStatement::Ddl(ddl) if ddl.steps.iter().any(is_bound_at_execution))
     }
 
     /// Whether it may run in a transaction that has failed.

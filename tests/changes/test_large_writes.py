@@ -245,6 +245,15 @@ def test_a_constant_default_writes_no_rows(server, postgres):
     assert server.refusal("ALTER TABLE events ADD r float DEFAULT random()")[0] == "0A000"
 
 
+@pytest.mark.parametrize("prepare", [False, True])
+def test_existing_rows_get_the_time_of_the_transaction(server, prepare):
+    server.run("CREATE TABLE t (id int); INSERT INTO t VALUES (1)")
+    with connect(server.url) as connection:
+        connection.execute("BEGIN")
+        connection.execute("ALTER TABLE t ADD a timestamptz DEFAULT now(), ADD b timestamp DEFAULT localtimestamp", prepare=prepare)
+        assert texts(connection, "SELECT a = now(), b = localtimestamp FROM t") == [("t", "t")]
+
+
 @pytest.mark.cluster_nightly
 def test_a_table_larger_than_memory_is_loaded_and_changed(tmp_path):
     server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="512MiB")
