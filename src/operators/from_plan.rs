@@ -80,6 +80,13 @@ impl ShardSpec<'_> {
         self.graph.operators().filter(|kind| matches!(kind, OperatorKind::RowId)).count()
     }
 
+    /// Whether the job is a table whose connector can replace and delete rows by key.
+    fn reads_changes_by_key(&self) -> bool {
+        let is_keyed = |fragment: &Fragment| matches!(&fragment.head, FragmentHead::Source { spec, .. } if !spec.key.is_empty());
+        self.graph.fragments.iter().any(is_keyed)
+            && self.graph.fragments.iter().any(|fragment| matches!(fragment.head, FragmentHead::Dml { .. }))
+    }
+
     fn dynamic_filter(&self, node: &DynamicFilterNode, schema: &SchemaRef) -> Result<Box<dyn Operator>> {
         let vnodes = vnode::range_of_shard(self.shard.index, self.shards);
         Ok(Box::new(DynamicFilter::new(node, schema, vnodes, self.backfill_rows, &|id| self.table(id))?))
@@ -90,7 +97,9 @@ impl ShardSpec<'_> {
 pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaRef) -> Result<Box<dyn Operator>> {
     let operator: Box<dyn Operator> = match &node.kind {
         OperatorKind::RowId => Box::new(spec.row_id_generator(&node.schema)),
-        OperatorKind::Filter { predicate } => Box::new(FilterOperator::new(predicate, input)?),
+        OperatorKind::Filter { predicate } => {
+            Box::new(FilterOperator::new(predicate, input)?.checking_only_puts(spec.reads_changes_by_key()))
+        }
         OperatorKind::Project { exprs } => Box::new(ProjectOperator::new(exprs, input, node.schema.clone())?),
         OperatorKind::HashAgg(agg) => Box::new(HashAgg::new(agg, input, node.schema.clone(), &|id| spec.table(id))?),
         OperatorKind::PartialAgg(agg) => Box::new(PartialAgg::new(agg, input, &node.schema)?),

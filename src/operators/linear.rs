@@ -1,11 +1,12 @@
 //! Stateless operators: filter, project, row ID and the blackhole sink. They are linear, so they apply to deltas as they do to rows.
 
 use super::{OpContext, Operator, OperatorStep, StateRows, row_errors};
-use arrow::array::{Array, AsArray, Int64Array};
+use arrow::array::{Array, AsArray, BooleanArray, Int64Array};
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use eddyline_expr::CompiledExpr;
 use eddyline_expr::memory::BatchSplitter;
 use eddyline_protocol::catalog::ROW_ID;
+use eddyline_protocol::connector::action;
 use eddyline_protocol::{Barrier, Expr};
 use eddyline_types::{Chunk, Epoch, Error, Result};
 use std::sync::Arc;
@@ -26,24 +27,55 @@ pub(super) fn unexpected_state(rows: &StateRows) -> Error {
 pub struct FilterOperator {
     predicate: CompiledExpr,
     text: String,
+    checks_only_puts: bool,
     pending: Option<Chunk>,
 }
 
 impl FilterOperator {
     /// A filter over chunks of the given schema.
     pub fn new(predicate: &Expr, input: &Schema) -> Result<Self> {
-        Ok(FilterOperator { predicate: CompiledExpr::compile(&predicate.bytes, input)?, text: predicate.text.clone(), pending: None })
+        Ok(FilterOperator {
+            predicate: CompiledExpr::compile(&predicate.bytes, input)?,
+            text: predicate.text.clone(),
+            checks_only_puts: false,
+            pending: None,
+        })
+    }
+
+    /// For a connector's changes by key: deletes and partial rows lack values, so they pass unchecked.
+    pub(crate) fn checking_only_puts(self, checks_only_puts: bool) -> Self {
+        FilterOperator { checks_only_puts, ..self }
+    }
+
+    /// The rows that pass.
+    pub(crate) fn apply(&self, chunk: Chunk, cx: &mut OpContext) -> Result<Chunk> {
+        let mask = match chunk.weights().filter(|_| self.checks_only_puts) {
+            None => self.evaluate(&chunk, cx)?,
+            Some(actions) => {
+                let is_put = BooleanArray::from(Vec::from_iter(actions.iter().map(|of| *of == action::PUT)));
+                if is_put.true_count() == 0 {
+                    return Ok(chunk);
+                }
+                let checked = self.evaluate(&chunk.filter(&is_put)?, cx)?;
+                let mut results = checked.iter();
+                is_put.values().iter().map(|is_put| if is_put { results.next().flatten() } else { Some(true) }).collect()
+            }
+        };
+        let all = mask.null_count() == 0 && mask.values().count_set_bits() == mask.len();
+        if all { Ok(chunk) } else { chunk.filter(&mask) }
+    }
+
+    fn evaluate(&self, chunk: &Chunk, cx: &mut OpContext) -> Result<BooleanArray> {
+        let mut errors = Vec::new();
+        let mask = self.predicate.evaluate(chunk.batch(), &mut errors)?;
+        row_errors::record(cx, &self.text, chunk, &errors);
+        mask.as_boolean_opt().cloned().ok_or_else(|| Error::internal(format!("the condition {} is not boolean", self.text)))
     }
 }
 
 impl Operator for FilterOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
-        let mut errors = Vec::new();
-        let mask = self.predicate.evaluate(chunk.batch(), &mut errors)?;
-        row_errors::record(cx, &self.text, &chunk, &errors);
-        let mask = mask.as_boolean_opt().ok_or_else(|| Error::internal(format!("the condition {} is not boolean", self.text)))?;
-        let all = mask.null_count() == 0 && mask.values().count_set_bits() == mask.len();
-        self.pending = Some(if all { chunk } else { chunk.filter(mask)? });
+        self.pending = Some(self.apply(chunk, cx)?);
         Ok(())
     }
 

@@ -52,7 +52,7 @@ pub struct SessionTransaction {
     /// The ID under which it stages relations, assigned on first use.
     pub(crate) staging: Option<u64>,
     /// Closes when the transaction ends, in whatever way.
-    pub(crate) lifetime: tokio::sync::watch::Sender<()>,
+    pub(crate) lifetime: std::sync::OnceLock<tokio::sync::watch::Sender<()>>,
     /// Its staged relations, which no other session can write.
     pub(crate) created: Vec<ObjectId>,
     /// Tables with ON COMMIT DROP.

@@ -27,5 +27,6 @@ pub use bind::{bind, catalog_without, plan_index, without_secrets};
 pub use parse::{parse, parse_within, weight};
 pub use statement::{BindContext, BoundStatement, NoSystemTables, ParsedStatement, SystemTables};
 pub use stream::explain::without_marks;
+pub use stream::generated::required_generated;
 pub use stream::rewire;
 pub use stream::table::{column_default, missing_value, replan_table};

@@ -44,7 +44,8 @@ pub fn mark_processing_time(old: &Relation) -> Result<Option<CatalogChange>> {
     }
     let mut new = old.clone();
     new.time.watermark.iter_mut().for_each(|def| def.is_processing_time = true);
-    let graph = (new.kind == RelationKind::Table).then(|| table_graph(&new, new.key.len()).map(Box::new)).transpose()?;
+    let graph =
+        (new.kind == RelationKind::Table).then(|| table_graph(&Catalog::default(), &new, new.key.len()).map(Box::new)).transpose()?;
     Ok(Some(CatalogChange::AlterTable { relation: Box::new(new), graph, from: old.columns.clone() }))
 }
 
@@ -128,7 +129,7 @@ fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<Fragme
     if let (Some(spec), Some(declared)) = (&mut new.spec, &today.relation.spec) {
         spec.key = declared.key.clone();
     }
-    let graph = today.graph.is_some().then(|| table_graph(&new, new.key.len())).transpose()?;
+    let graph = today.graph.is_some().then(|| table_graph(&Catalog::default(), &new, new.key.len())).transpose()?;
     Ok((new, graph))
 }
 

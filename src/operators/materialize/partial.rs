@@ -1,6 +1,6 @@
 //! Partial rows: change events that leave out large values which did not change. They are completed from the row that they replace.
 
-use crate::linear::ProjectOperator;
+use crate::linear::{FilterOperator, ProjectOperator};
 use crate::{OpContext, Operator, OperatorStep, row_errors};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::compute::interleave;
@@ -8,7 +8,7 @@ use eddyline_protocol::cdc::INCLUDE_TIMESTAMP;
 use eddyline_protocol::connector::action;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::{ErrorRecord, FragmentGraph, FragmentHead, OperatorKind, TableDesc};
-use eddyline_types::{Chunk, Error, Result, SqlState};
+use eddyline_types::{Chunk, Result, SqlState};
 use std::collections::{BTreeSet, HashMap};
 
 /// Completes the partial rows of one table.
@@ -21,6 +21,8 @@ pub struct PartialRows {
     commit_time: Option<usize>,
     /// Computes generated columns again, from the stored columns that the connector reads.
     generated: Option<ProjectOperator>,
+    /// Their NOT NULL constraints.
+    checks: Vec<FilterOperator>,
 }
 
 impl PartialRows {
@@ -38,9 +40,14 @@ impl PartialRows {
             OperatorKind::Project { exprs } => Some(ProjectOperator::new(exprs, &fragment.head_schema, node.schema.clone())),
             _ => None,
         });
+        let checks = fragment.chain.iter().filter_map(|node| match &node.kind {
+            OperatorKind::Filter { predicate } => Some(FilterOperator::new(predicate, &node.schema)),
+            _ => None,
+        });
+        let checks = checks.map(|check| Ok(check?.checking_only_puts(true))).collect::<Result<_>>()?;
         let commit_time = spec.options.get(INCLUDE_TIMESTAMP).filter(|_| matches!(fragment.head, FragmentHead::Cdc(_)));
         let commit_time = commit_time.and_then(|name| table.schema.index_of(name).ok());
-        Ok(Some(PartialRows { keepable, read, commit_time, generated: project.transpose()? }))
+        Ok(Some(PartialRows { keepable, read, commit_time, generated: project.transpose()?, checks }))
     }
 
     /// Whether a chunk has a partial row.
@@ -113,10 +120,14 @@ impl PartialRows {
         let whole = chunk.with_columns(chunk.schema(), columns)?.filter(&BooleanArray::from(is_whole))?;
         let Some(project) = self.generated.as_mut().filter(|_| !whole.is_empty()) else { return Ok(whole) };
         project.push(0, whole.project(&self.read)?, cx)?;
-        match project.step(cx)? {
-            OperatorStep::Emit(computed) => Ok(computed),
-            other => Err(Error::internal(format!("a projection answered {other:?}"))),
+        // Large values come out in several parts.
+        let mut parts = Vec::new();
+        while let OperatorStep::Emit(part) = project.step(cx)? {
+            let actions = Vec::from_iter((0..part.num_rows()).map(|row| part.weight(row).min(action::PUT)));
+            parts
+                .push(self.checks.iter().try_fold(Chunk::new(part.batch().clone(), actions.into())?, |rows, check| check.apply(rows, cx))?);
         }
+        Chunk::concat(&row_errors::nullable(&whole.schema()), &parts)
     }
 }
 

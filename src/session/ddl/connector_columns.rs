@@ -12,7 +12,9 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::codec::FUNCTION_REVISIONS;
 use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget};
 use eddyline_protocol::database::split_schema;
-use eddyline_protocol::{Catalog, ColumnDef, ConnectorSpec, Fragment, FragmentGraph, FragmentHead, JobStatus, Relation, RelationKind};
+use eddyline_protocol::{
+    Catalog, ColumnDef, ConnectorSpec, Fragment, FragmentGraph, FragmentHead, JobStatus, OperatorKind, Relation, RelationKind,
+};
 use eddyline_serving::CancelToken;
 use eddyline_types::{ObjectId, Result};
 use tokio::sync::watch;
@@ -22,11 +24,9 @@ fn has_reader(table: &Relation) -> bool {
     table.kind == RelationKind::Table && table.cdc_source().is_none() && table.spec.as_ref().is_some_and(|spec| !spec.is_pushed())
 }
 
-/// Whether [`interim_plan`] applies to a table. Meta members of earlier releases would refuse it.
+/// Whether a table's connector can get a plan that is undone after a rollback. Meta members of earlier releases would refuse it.
 pub(super) fn has_interim_plan(committed: &Catalog, id: ObjectId) -> bool {
-    committed.codec >= FUNCTION_REVISIONS
-        && !committed.staged.contains_key(&id)
-        && committed.relations.get(&id).is_some_and(|table| has_reader(table))
+    committed.codec >= FUNCTION_REVISIONS && committed.relations.get(&id).is_some_and(|table| has_reader(table))
 }
 
 /// The plan for a table that has `reserved` storage for the columns of a transaction's `draft`.
@@ -50,16 +50,22 @@ pub(super) fn interim_plan(catalog: &Catalog, reserved: &Relation, draft: &Relat
             read.default.clone_from(&column.default);
         }
     }
+    for (stored, column) in table.columns.iter_mut().zip(&draft.columns).filter(|(stored, _)| stored.generated.is_some()) {
+        stored.required |= column.is_required();
+    }
     eddyline_sql::replan_table(catalog, &table)
 }
 
-/// The change that makes a table's job read the columns of this catalog, if a rollback has left it with others.
+/// The change that makes a table's job read the columns of this catalog, if a rollback or an earlier release has left it with others.
 pub(super) fn repair(catalog: &Catalog, id: ObjectId) -> Result<Option<CatalogChange>> {
     let table = catalog.relations.get(&id).filter(|table| has_reader(table) && !catalog.staged.contains_key(&id));
     let Some((table, job)) = table.zip(catalog.jobs.get(&id.into())) else { return Ok(None) };
     let required = |spec: &ConnectorSpec| Vec::from_iter(spec.columns.iter().map(ColumnDef::is_required));
     let reads_others = |fragment: &Fragment| matches!(&fragment.head, FragmentHead::Source { spec, .. } if Some(required(spec)) != table.spec.as_ref().map(required));
-    if !table.columns.iter().any(ColumnDef::is_reserved) && !job.graph.fragments.iter().any(reads_others) {
+    // A table without a key must filter its deletes as it did the inserts.
+    let checks = job.graph.operators().filter(|kind| matches!(kind, OperatorKind::Filter { .. })).count();
+    let checks_others = !table.key.is_empty() && checks != eddyline_sql::required_generated(catalog, table).len();
+    if !checks_others && !table.columns.iter().any(ColumnDef::is_reserved) && !job.graph.fragments.iter().any(reads_others) {
         return Ok(None);
     }
     let graph = Box::new(eddyline_sql::replan_table(catalog, table)?);

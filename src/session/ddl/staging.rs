@@ -106,8 +106,11 @@ pub(super) async fn prepare_job(session: &Session, table: ObjectId, cancel: &Can
     };
     let relation = Box::new(Relation { columns: new.columns.iter().enumerate().map(stored).collect(), ..Relation::clone(old) });
     if connector_columns::has_interim_plan(&committed, table) {
-        *graph = connector_columns::interim_plan(&committed, &relation, new)?;
-        session.frontend.restore_connector_columns(table, Some(session.transaction.lifetime.subscribe()));
+        // Nobody else sees a staged table, so it runs the transaction's own plan.
+        if !committed.staged.contains_key(&table) {
+            *graph = connector_columns::interim_plan(&committed, &relation, new)?;
+        }
+        session.frontend.restore_connector_columns(table, Some(session.transaction.lifetime.get_or_init(Default::default).subscribe()));
     }
     let change = CatalogChange::AlterTable { relation, graph: Some(graph), from: old.columns.clone() };
     cancel.race(session.frontend.coordinator().change_catalog(change)).await?;

@@ -112,6 +112,8 @@ async fn commit(
     cancel: &CancelToken,
 ) -> Result<Option<Epoch>> {
     let (created, exclusive) = (transaction.created.clone(), transaction.exclusive.clone());
+    // Cleanup that waits for the end of the transaction must see its commit.
+    let _lifetime = transaction.lifetime.clone();
     let watermark = transaction.watermark.clone();
     let (mut rows, locks) = transaction.into_writes();
     if rows.tables().any(|table| !draft.relations.contains_key(&table) || draft.staged.contains_key(&table)) {

@@ -1,6 +1,7 @@
 //! From logical plans to stream plans: the linear operators and the leaves. What cannot be maintained is refused by name.
 
 use super::aggregate::{AggStrategy, agg_plan};
+use super::generated::without_nulls;
 use super::ordered::without_rank;
 use super::plan::{RowDistribution, StreamAggCall, StreamOp, StreamPlan, column_expr};
 use super::table::source_plan;
@@ -139,7 +140,8 @@ impl StreamPlanner<'_> {
         let wanted: Vec<usize> = scan.projection.clone().unwrap_or_else(|| (0..relation.columns.len()).collect());
         if relation.kind == RelationKind::Source {
             let all: Vec<usize> = (0..relation.columns.len()).collect();
-            let source = with_watermarks(source_plan(&relation, need_key)?, &relation, &all, &mut self.origins);
+            let source = with_watermarks(source_plan(self.catalog, &relation, need_key)?, &relation, &all, &mut self.origins);
+            let source = without_nulls(self.catalog, &relation, source)?;
             let mut columns = wanted;
             columns.extend(source.key.iter().flatten().copied());
             return Ok(source.select(columns));

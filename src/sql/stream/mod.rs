@@ -13,6 +13,7 @@ mod estimates;
 pub(crate) mod explain;
 pub(crate) mod fragment;
 mod functions;
+pub(crate) mod generated;
 pub(crate) mod hash_agg;
 mod index_join;
 mod join;

@@ -4,7 +4,7 @@ use super::fragment::{GraphBuilder, PlannedJob, view_job};
 use super::lower::project_plan;
 use super::plan::{RowDistribution, StreamOp, StreamPlan, column_expr};
 use super::time::inputs::retention;
-use super::{MAIN_TABLE, keys, lower};
+use super::{MAIN_TABLE, generated, keys, lower};
 use crate::bind::{Binder, parse_stored_expr};
 use crate::encode::encode_expr;
 use crate::statement::{NEW_RELATION, NoSystemTables, ROW_ID};
@@ -52,7 +52,7 @@ pub(crate) fn check_generated(binder: &Binder<'_>, relation: &Relation) -> Resul
 }
 
 /// The rows of a connector with all visible columns, and a row id if `need_key`.
-pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<StreamPlan> {
+pub(crate) fn source_plan(catalog: &Catalog, relation: &Arc<Relation>, need_key: bool) -> Result<StreamPlan> {
     let spec = relation.spec.as_ref().ok_or_else(|| Error::internal(format!("{} has no connector", relation.name)))?;
     let need_key = need_key && !spec.retracts();
     let mut schema: Vec<Field> = spec.columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
@@ -73,7 +73,6 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
         return Ok(source);
     }
     let base = DFSchema::try_from(source.arrow_schema().as_ref().clone()).map_err(from_datafusion)?;
-    let catalog = Catalog::default();
     let (mut exprs, mut plain, mut fields) = (Vec::new(), Vec::new(), Vec::new());
     for column in relation.columns.iter().filter(|c| !c.hidden || c.generated.is_some() || c.is_reserved() || (need_key && c.is_row_id())) {
         let field = Field::new(&column.name, column.data_type.clone(), column.nullable);
@@ -91,14 +90,14 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
                 plain.push(Some(position));
             }
             Some(text) => {
-                let expr = stored_expr(text, &base, column, &catalog, true).map_err(|error| {
+                let expr = stored_expr(text, &base, column, &Catalog::default(), true).map_err(|error| {
                     match error.sqlstate() == SqlState::UNDEFINED_FUNCTION {
                         true => Error::unsupported("a generated column of a relation with a connector cannot call a user-defined function")
                             .with_hint("Call it in a view."),
                         false => error,
                     }
                 })?;
-                exprs.push(encode_expr(&expr, &base)?);
+                exprs.push(encode_expr(&generated::fitted(catalog, relation, column, expr)?, &base)?);
                 plain.push(None);
             }
         }
@@ -141,7 +140,7 @@ pub(crate) fn is_processing_time(column: &ColumnDef) -> bool {
 }
 
 /// A stored expression, planned without a session.
-fn stored_expr(text: &str, schema: &DFSchema, column: &ColumnDef, catalog: &Catalog, streaming: bool) -> Result<Logical> {
+pub(super) fn stored_expr(text: &str, schema: &DFSchema, column: &ColumnDef, catalog: &Catalog, streaming: bool) -> Result<Logical> {
     standalone(&parse_stored_expr(text)?, schema, column, catalog, streaming)
 }
 
@@ -174,13 +173,13 @@ pub(crate) fn plan_table(binder: &Binder<'_>, relation: &Relation) -> Result<Fra
 
 /// The same outside a statement.
 pub fn replan_table(catalog: &Catalog, relation: &Relation) -> Result<FragmentGraph> {
-    table_graph(relation, relation.rules.distribution.unwrap_or_else(|| keys::distributed_columns(catalog, relation)))
+    table_graph(catalog, relation, relation.rules.distribution.unwrap_or_else(|| keys::distributed_columns(catalog, relation)))
 }
 
 /// The same, distributed by at most the first `distributed` columns of the key.
-pub(crate) fn table_graph(relation: &Relation, distributed: usize) -> Result<FragmentGraph> {
+pub(crate) fn table_graph(catalog: &Catalog, relation: &Relation, distributed: usize) -> Result<FragmentGraph> {
     if relation.key.is_empty() {
-        let rows = source_plan(&Arc::new(relation.clone()), false)?;
+        let rows = generated::without_nulls(catalog, relation, source_plan(catalog, &Arc::new(relation.clone()), false)?)?;
         return Ok(view_job(rows, &Vec::from_iter(relation.columns.iter().map(|column| column.name.clone())), relation, 0)?.graph);
     }
     let mut distribution = keys::distribution(&relation.columns, &relation.key);
@@ -203,9 +202,12 @@ pub(crate) fn table_graph(relation: &Relation, distributed: usize) -> Result<Fra
     watermark.map_or(Ok(()), |(def, origin)| builder.push_watermark(&mut dml, relation, def, origin))?;
     let mut feeds = vec![builder.close(dml)];
     if relation.spec.as_ref().is_some_and(|s| !s.is_pushed()) {
-        let source = source_plan(&Arc::new(relation.clone()), has_row_id)?;
+        let source = source_plan(catalog, &Arc::new(relation.clone()), has_row_id)?;
         let mut open = builder.open(&source)?;
         watermark.map_or(Ok(()), |(def, origin)| builder.push_watermark(&mut open, relation, def, origin))?;
+        for predicate in generated::null_checks(catalog, relation, &source.arrow_schema())? {
+            builder.push(&mut open, OperatorKind::Filter { predicate }, source.arrow_schema());
+        }
         feeds.push(builder.close(open));
     }
     let mut open = builder.receive(&feeds, stored.clone(), distribution.clone())?;

@@ -33,7 +33,7 @@ pub(super) use enums::{order_key, ranked_type};
 pub(super) use sql_functions::FunctionFrame;
 pub(crate) use subqueries::opaque;
 pub(super) use value::{TypeDetail, TypedExpr, constant, equality_key, sort_key};
-pub(crate) use value::{null, pack, unpack, when};
+pub(crate) use value::{internal, null, pack, unpack, when};
 
 use super::names::path;
 use super::query::{QueryBinder, refuse, unsupported};

@@ -236,7 +236,7 @@ pub(crate) fn when(condition: Expr, then: Expr, otherwise: Option<Expr>) -> Expr
 }
 
 /// Calls one of the binder's own functions with arguments of the right types.
-pub(super) fn internal(name: &str, args: Vec<Expr>) -> Expr {
+pub(crate) fn internal(name: &str, args: Vec<Expr>) -> Expr {
     functions::find(name).expect("the binder's functions are registered").call(args)
 }
 

@@ -8,6 +8,7 @@ use crate::bind::options::ViewOptions;
 use crate::bind::utility::verify::DEFINITION;
 use crate::bind::{Binder, DependencyNames, stored_names};
 use crate::parse::StatementTree;
+use crate::stream::generated;
 use arrow::datatypes::DataType;
 use datafusion::common::TableReference;
 use datafusion::common::tree_node::Transformed;
@@ -17,7 +18,7 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::pg_types;
 use eddyline_expr::walk::{WalkPlan, WalkTree};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
-use eddyline_protocol::{Relation, RelationKind};
+use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableAlias, TableFactor, TableSampleKind};
 use std::sync::Arc;
@@ -180,6 +181,13 @@ impl QueryBinder<'_> {
         let read = scan(&self.fresh(&source.name).name, self.binder.context.system.source(source)?)?;
         let mut values = read.columns.iter().filter_map(|column| Some((source.position_of(&column.name)?, column.value().expr))).collect();
         crate::bind::dml::add_generated(self.binder, source, &mut values)?;
+        let catalog = self.binder.context.catalog;
+        for (at, value) in values.iter_mut().filter(|(at, _)| source.columns[**at].generated.is_some()) {
+            *value = generated::fitted(catalog, source, &source.columns[*at], value.clone())?;
+        }
+        let is_present = |column: &ColumnDef| Some(values.get(&source.position_of(&column.name)?)?.clone().is_not_null());
+        let plan =
+            plans::filter(read.plan, generated::required_generated(catalog, source).into_iter().filter_map(is_present).reduce(Expr::and))?;
         let item = |(name, at): (String, usize)| {
             let column = &source.columns[at];
             Some((
@@ -193,7 +201,7 @@ impl QueryBinder<'_> {
             ))
         };
         let items = self.binder.dependencies.columns_of(source).into_iter().filter_map(item).collect();
-        self.project(read.plan, items, RowOrder::default())
+        self.project(plan, items, RowOrder::default())
     }
 
     /// A scan of all stored columns. Hidden ones have a name only if `shows_hidden`.

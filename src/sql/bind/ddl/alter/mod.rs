@@ -16,6 +16,7 @@ use crate::parse::{AlterAction, AlterTree, LocatedName};
 use crate::statement::{
     BoundStatement, CreateRelation, DdlStatement, DdlStep, NEW_RELATION, ReplaceRelations, ReplacementDefinition, ValidationRule,
 };
+use crate::stream::generated::required_generated;
 use crate::stream::table::{check_generated, plan_table};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::cdc::CDC_TABLE;
@@ -257,7 +258,8 @@ impl AlterTableBinder<'_, '_> {
     fn in_place(&self) -> Result<Vec<DdlStep>> {
         // The running job depends on types and nullability, not on names.
         let stored = |r: &Relation| r.columns.iter().map(|c| (c.data_type.clone(), c.nullable)).collect::<Vec<_>>();
-        let is_same = stored(&self.new) == stored(self.old) && self.new.spec == self.old.spec;
+        let checked = |r| required_generated(self.binder.context.catalog, r);
+        let is_same = stored(&self.new) == stored(self.old) && self.new.spec == self.old.spec && checked(&self.new) == checked(self.old);
         let graph = if is_same { None } else { Some(Box::new(plan_table(self.binder, &self.new)?)) };
         let change = CatalogChange::AlterTable { relation: Box::new(self.new.clone()), graph, from: self.old.columns.clone() };
         let fill =
