@@ -153,6 +153,18 @@ def test_an_index_join_is_backfilled_while_both_sides_change(server, postgres):
     compare(server, postgres, {"v": query})
 
 
+def test_an_index_join_keeps_all_rows_of_a_side_with_large_values(server, postgres):
+    side = "(SELECT id, v, length(repeat(s, g)) AS size FROM {0}) {0}"
+    query = f"SELECT count(*), sum(a.size + b.size) FROM {side.format('a')} JOIN {side.format('b')} ON a.v = b.v"
+    fill = "INSERT INTO {} (id, v, g, s) SELECT n, n, 200, repeat('x', 1000) FROM generate_series(1, 400) n"
+    both(server, postgres, *TABLES, *INDEXES, fill.format("a"), fill.format("b"))
+    assert "IndexJoin" in explained(server, query)
+    server.run(f"CREATE MATERIALIZED VIEW v AS {query}")
+    for statement in ["UPDATE a SET g = 201", "UPDATE b SET g = 202"]:
+        both(server, postgres, statement)
+        compare(server, postgres, {"v": query})
+
+
 def test_a_shared_index_can_be_dropped_and_its_table_altered(server, postgres):
     rng, query = random.Random(2), "SELECT a.id, b.s FROM a JOIN b ON a.v = b.v"
     both(server, postgres, *TABLES, *INDEXES, insert(rng, "a", range(200)), insert(rng, "b", range(200)))

@@ -43,13 +43,18 @@ impl SideOperators {
         Ok(SideOperators { output: row_errors::nullable(&steps.output), ..steps })
     }
 
-    fn apply(&mut self, mut chunk: Chunk, cx: &mut OpContext) -> Result<Option<Chunk>> {
+    /// Large values come out in several parts, none of which is empty.
+    fn apply(&mut self, chunk: Chunk, cx: &mut OpContext) -> Result<Vec<Chunk>> {
+        let mut parts = Vec::from_iter(Some(chunk).filter(|chunk| !chunk.is_empty()));
         for operator in &mut self.operators {
-            operator.push(0, chunk, cx)?;
-            let OperatorStep::Emit(output) = operator.step(cx)? else { return Ok(None) };
-            chunk = output;
+            for input in std::mem::take(&mut parts) {
+                operator.push(0, input, cx)?;
+                while let OperatorStep::Emit(output) = operator.step(cx)? {
+                    parts.push(output);
+                }
+            }
         }
-        Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
+        Ok(parts)
     }
 }
 
@@ -133,13 +138,13 @@ impl IndexJoin {
     }
 
     /// Errors of a side's steps are recorded by the half that gets all its rows first.
-    fn shaped(&mut self, side: usize, rows: Chunk, cx: &mut OpContext) -> Result<Option<Chunk>> {
+    fn shaped(&mut self, side: usize, rows: Chunk, cx: &mut OpContext) -> Result<Vec<Chunk>> {
         let mut ignored = OpContext::default();
         self.steps[side].apply(rows, if matches!(self.stored, LookupTable::Current) { cx } else { &mut ignored })
     }
 
     fn add_found(&mut self, rows: RecordBatch, cx: &mut OpContext) -> Result<()> {
-        if let Some(rows) = self.shaped(self.node.stored, Chunk::append_only(rows), cx)? {
+        for rows in self.shaped(self.node.stored, Chunk::append_only(rows), cx)? {
             let prefixes = self.table.codec.encode(&self.keys_of(self.node.stored, &rows), rows.num_rows())?;
             self.found.push_back(FetchedRows { rows, prefixes, cursor: (0, 0) });
         }
