@@ -224,6 +224,18 @@ fn truncated(call: &KernelCall<'_>) -> Result<ArrayRef> {
     super::enums::map_elements(&column(call, 0)?, &left)
 }
 
+fn rounded_times(call: &KernelCall<'_>) -> Result<ArrayRef> {
+    let digits = call.args[1].as_primitive::<arrow::datatypes::Int32Type>().value(0);
+    super::enums::map_elements(&column(call, 0)?, &|times| {
+        super::evaluate("eddy_round_time", vec![times.clone(), Arc::new(arrow::array::Int32Array::from_value(digits, times.len()))])
+    })
+}
+
+fn truncated_intervals(call: &KernelCall<'_>) -> Result<ArrayRef> {
+    let fields = eddyline_types::sql_types::IntervalFields::named(call.args[1].as_string::<i32>().value(0));
+    fields.ok_or_else(|| Error::internal("unknown fields of an interval"))?.truncate(&column(call, 0)?)
+}
+
 /// Arrays of texts that have trailing blanks only up to a width.
 fn with_width(arrays: &ArrayRef, width: usize) -> Result<ArrayRef> {
     super::enums::map_elements(arrays, &|texts| {
@@ -272,6 +284,8 @@ pub(super) fn all() -> Vec<Overload> {
             with_width(&column(call, 0)?, call.args[1].as_primitive::<arrow::datatypes::Int32Type>().value(0) as usize)
         }),
         new("eddy_truncated", &[AnyArray, Int4], false, ResultType::List, truncated),
+        new("eddy_rounded_times", &[AnyArray, Int4], false, ResultType::List, rounded_times),
+        new("eddy_truncated_intervals", &[AnyArray, Text], false, ResultType::List, truncated_intervals),
         new("eddy_sort_key", &[Any], false, ResultType::Type(Bytea), |call| Ok(Arc::new(ordering::sort_keys(&call.args[0])?))),
         new(ordering::CANONICAL, &[Any], false, ResultType::Like, |call| eddyline_types::key::canonical(&call.args[0])),
         new("eddy_pack", &[Any], false, ResultType::Type(Bytea), |call| ordering::pack(&call.args[0])),

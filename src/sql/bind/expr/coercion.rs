@@ -419,7 +419,7 @@ impl QueryBinder<'_> {
         if let Some(length) = column.dimensions() {
             value = self.call(eddyline_expr::functions::VECTOR_OF, vec![value, TypedExpr::literal(i32::from(length))]).and_then(folded)?;
         }
-        let TypedExpr { expr, ty, .. } = value;
+        let TypedExpr { expr, ty, .. } = self.fitted_time_elements(value, &column)?;
         let value = enums::checked(TypedExpr::new(expr, ty).declared_as(column.declared.filter(|declared| declared.precision.is_none())))?;
         // A cast truncates text; only assignment refuses what is too long.
         let Some(length) = column.length else { return self.with_precision(value, precision) };
@@ -436,6 +436,20 @@ impl QueryBinder<'_> {
     pub fn in_interval_fields(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
         match column.interval_fields().filter(|_| !column.data_type.is_nested()) {
             Some(fields) => self.interval_with(value, fields.name(), None),
+            None => Ok(value),
+        }
+    }
+
+    /// Applies the interval fields and the precision of an array's element type.
+    fn fitted_time_elements(&mut self, mut value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
+        if value.element_type().is_none() || self.binder.context.catalog.codec < eddyline_protocol::codec::FUNCTION_REVISIONS {
+            return Ok(value);
+        }
+        if let Some(fields) = column.interval_fields().filter(|fields| !fields.name().is_empty()) {
+            value = self.call("eddy_truncated_intervals", vec![value, TypedExpr::literal(fields.name())])?;
+        }
+        match column.declared.as_ref().and_then(|declared| declared.precision) {
+            Some(digits) => self.call("eddy_rounded_times", vec![value, TypedExpr::literal(i32::from(digits))]),
             None => Ok(value),
         }
     }
