@@ -1,14 +1,17 @@
 """A generated column has the same type and NOT NULL for a connector's rows as for inserted ones."""
 
 import json
+import os
+import time
 
 import pytest
 
-from harness import connect, texts, until
+from harness import Server, connect, texts, until
 from harness.brokers import Nats
 
 pytestmark = pytest.mark.cluster_sample
 
+PREVIOUS = os.environ.get("TESTED_PREVIOUS_PROGRAM")
 DOUBLED = "g INT GENERATED ALWAYS AS (m * 2) STORED"
 WITH_NULL = [{"id": 1}, {"id": 2, "m": 7}]
 UNCHANGED = "__debezium_unavailable_value"
@@ -19,6 +22,10 @@ TYPED = {
     "TIMESTAMP(0)": "moment",
     "TIME(1)": "moment::time",
     "INTERVAL(2)": "moment - '2024-01-01'",
+    "TIMESTAMP(1)[]": "ARRAY[moment, NULL]",
+    "INTERVAL DAY[]": "ARRAY[moment - '2023-01-01']",
+    "INTERVAL HOUR": "moment - '2023-01-01'",
+    "INTERVAL DAY TO SECOND(1)": "moment - '2023-01-01'",
     "NUMERIC(4, 1)": "id / 3.0",
 }
 
@@ -97,6 +104,35 @@ def test_values_get_the_length_and_precision_of_their_columns(server, folder, po
         server.expect(query.format(name), texts(oracle, query.format("s")))
         server.expect(f"SELECT g0, g1, g2 FROM {name} WHERE id = 2", [(None, "abc", None)])
         server.expect(server.errors(name, "message"), [("value too long for type character varying(2)",)] * 2)
+
+
+@pytest.mark.parametrize("of", ["timestamp(0)", "timestamptz(1)", "time(2)", "timetz(0)", "interval(1)", "interval hour", "interval day to second(1)"])
+def test_a_cast_rounds_the_elements_of_an_array(server, postgres_server, of):
+    value = "2024-01-01 10:20:30.678" if "stamp" in of else "10:20:30.678"
+    query = f"""SELECT x::{of}[], '{{{{"{value}"}}}}'::{of}[], '{{}}'::{of}[] FROM (VALUES ('{{"{value}",NULL}}'), ('{{}}'), (NULL)) v (x)"""
+    assert server.rows(query) == texts(postgres_server.connection, query)
+
+
+def test_a_cast_to_a_user_type_is_refused_by_name(server, folder):
+    server.run("CREATE TYPE mood AS ENUM ('calm')")
+    assert "cannot name a user-defined type" in server.refusal(f"CREATE TABLE s (word TEXT, g mood AS word::mood) {files(folder)}")[1]
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(not PREVIOUS, reason="TESTED_PREVIOUS_PROGRAM does not name the last release")
+def test_a_quarantined_table_of_the_last_release_recovers_and_keeps_its_keys(tmp_path, folder, monkeypatch):
+    moment = "2024-01-01 10:00:01.3"
+    with monkeypatch.context() as patch:
+        patch.setenv("TESTED_PROGRAM", PREVIOUS)
+        server = Server(tmp_path)
+    server.run("SET read_freshness = committed", f"CREATE TABLE s (id INT, ts TIMESTAMP, g TIMESTAMP(0) AS ts, PRIMARY KEY (g)) {files(folder)}")
+    write(folder, [{"id": 1, "ts": moment}])
+    server.expect("SELECT id FROM s", [("1",)])
+    write(folder, [{"id": 2}, {"id": 3, "ts": moment}])
+    server.expect("SELECT status FROM eddy_catalog.jobs WHERE name = 's'", [("quarantined",)])
+    server.restart()
+    server.run("SET read_freshness = committed")
+    until(lambda: (server.run("RECOVER"), time.sleep(1), server.rows("SELECT id, g FROM s"))[-1], [("3", moment)])
 
 
 @pytest.fixture

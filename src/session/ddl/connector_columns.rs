@@ -116,6 +116,19 @@ impl Frontend {
     /// The same for the transactions that a crash has ended.
     pub(crate) fn restore_all_connector_columns(&self) {
         let catalog = self.catalog();
+        let needs_check = |column: &ColumnDef| !column.hidden && column.generated.is_some() && column.is_required();
+        if catalog.codec < FUNCTION_REVISIONS
+            && catalog.relations.values().any(|table| has_reader(table) && table.columns.iter().any(needs_check))
+        {
+            // Such a table gets its checks once all nodes are upgraded.
+            let frontend = self.clone();
+            spawn::task("upgrade of connectors' plans", async move {
+                while frontend.catalog().codec < FUNCTION_REVISIONS {
+                    clock::sleep(super::staging::RETRY).await;
+                }
+                frontend.restore_all_connector_columns();
+            });
+        }
         catalog
             .relations
             .keys()

@@ -13,11 +13,13 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::domains::CHECKED;
 use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::codec::FUNCTION_REVISIONS;
-use eddyline_protocol::{Catalog, ColumnDef, Expr, Relation};
+use eddyline_protocol::{Catalog, ColumnDef, Expr, OperatorKind, Relation};
 use eddyline_types::Result;
 
 /// The codec version from which all nodes can run the checks.
 const GENERATED_CHECKS: u8 = FUNCTION_REVISIONS;
+/// How the text of a fitted value starts in a stored plan.
+const FITTED: &str = "ASSIGN(";
 
 fn value_schema(data_type: &DataType) -> Result<DFSchema> {
     DFSchema::try_from(Schema::new(vec![Field::new("value", data_type.clone(), true)])).map_err(from_datafusion)
@@ -25,7 +27,9 @@ fn value_schema(data_type: &DataType) -> Result<DFSchema> {
 
 /// A generated value with the length or precision of its column. It fails for a text that is too long.
 pub(crate) fn fitted(catalog: &Catalog, relation: &Relation, column: &ColumnDef, mut value: Logical) -> Result<Logical> {
-    let has_modifier = column.length.is_some() || column.declared.as_ref().is_some_and(|declared| declared.modifier().is_some());
+    let has_modifier = column.length.is_some()
+        || column.interval_fields().is_some()
+        || column.declared.as_ref().is_some_and(|declared| declared.modifier().is_some());
     // Rounding a processing time down could put it behind its watermark.
     let follows_clock = || relation.time.watermark.is_some() && is_processing_time(column);
     if catalog.codec < GENERATED_CHECKS || column.hidden || !has_modifier || follows_clock() {
@@ -42,6 +46,20 @@ pub(crate) fn fitted(catalog: &Catalog, relation: &Relation, column: &ColumnDef,
     let replaced =
         cast.map_up(|part| Ok(if part.try_as_col().is_some() { Transformed::yes(value.clone()) } else { Transformed::no(part) }));
     Ok(replaced.map_err(from_datafusion)?.data)
+}
+
+/// The same for a plan. A running table that stores the column without its modifier goes on so: its keys must stay the same.
+pub(super) fn planned(catalog: &Catalog, relation: &Relation, column: &ColumnDef, value: &Logical, input: &DFSchema) -> Result<Expr> {
+    let (plain, fitted) = (encode_expr(value, input)?, fitted(catalog, relation, column, value.clone())?);
+    let fragments = catalog.jobs.get(&relation.id.into()).into_iter().flat_map(|job| &job.graph.fragments);
+    let running = fragments.flat_map(|fragment| &fragment.chain).find_map(|node| match &node.kind {
+        OperatorKind::Project { exprs } => exprs.get(node.schema.index_of(&column.name).ok()?),
+        _ => None,
+    });
+    if fitted == *value || running.is_some_and(|expr| !expr.text.starts_with(FITTED)) {
+        return Ok(plain);
+    }
+    Ok(Expr { text: format!("{FITTED}{} AS {})", plain.text, column.sql_type()), ..encode_expr(&fitted, input)? })
 }
 
 /// The generated columns in which a connector's rows cannot have NULL. Its plan has one filter for each.

@@ -91,13 +91,14 @@ pub(crate) fn source_plan(catalog: &Catalog, relation: &Arc<Relation>, need_key:
             }
             Some(text) => {
                 let expr = stored_expr(text, &base, column, &Catalog::default(), true).map_err(|error| {
-                    match error.sqlstate() == SqlState::UNDEFINED_FUNCTION {
-                        true => Error::unsupported("a generated column of a relation with a connector cannot call a user-defined function")
-                            .with_hint("Call it in a view."),
-                        false => error,
-                    }
+                    let (what, hint) = match error.sqlstate() {
+                        SqlState::UNDEFINED_FUNCTION => ("call a user-defined function", "Call it in a view."),
+                        SqlState::UNDEFINED_OBJECT => ("name a user-defined type", "Cast it in a view."),
+                        _ => return error,
+                    };
+                    Error::unsupported(format!("a generated column of a relation with a connector cannot {what}")).with_hint(hint)
                 })?;
-                exprs.push(encode_expr(&generated::fitted(catalog, relation, column, expr)?, &base)?);
+                exprs.push(generated::planned(catalog, relation, column, &expr, &base)?);
                 plain.push(None);
             }
         }
