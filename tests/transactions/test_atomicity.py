@@ -21,7 +21,8 @@ def test_a_new_column_appears_with_the_rows_of_its_commit(tmp_path):
 
 @pytest.mark.nightly
 def test_a_rollback_discards_its_rows_although_a_shard_is_slow_to_stop(tmp_path):
-    fail_points = "actors_operator@2=error(1);actors_barrier@2=sleep(200);actors_operator@3=sleep(33000)"
+    # The server may retry the commit twice, so all three attempts must fail.
+    fail_points = "actors_operator@2=error(3);actors_barrier@2=sleep(200);actors_operator@3=sleep(33000)"
     server = Server(tmp_path, EDDYLINE_PARALLELISM="2", EDDYLINE_FAILPOINTS=fail_points)
     tables = ["t", "failing", "slow"]
     server.run("SET streaming_parallelism = 1", *(f"CREATE TABLE {table} (v int PRIMARY KEY)" for table in tables))
