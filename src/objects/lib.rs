@@ -30,7 +30,7 @@ pub use transport::RequestStats;
 pub use url::{check_store_host, install_tls, url_options};
 
 use bytes::Bytes;
-use eddyline_env::{failpoint, simulation};
+use eddyline_env::{failpoint, simulation, spawn};
 use eddyline_types::{Error, Result};
 use faults::{FaultInjector, RequestFault, failed};
 use futures::FutureExt;
@@ -38,6 +38,7 @@ use futures::future::try_join_all;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use tokio_util::task::AbortOnDropHandle;
 
 /// An object store below a root. Cheap to clone.
 #[derive(Clone)]
@@ -138,7 +139,13 @@ impl ObjectStorage {
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
         let wanted = range.end.saturating_sub(range.start);
         let result = match &self.remote {
-            Some(remote) => remote.hedge.read(|| self.get_range_inner(name, range.clone()).boxed()).await,
+            Some(remote) => {
+                // A request holds a permit and may hold the rate limiter, so it must finish even if its caller is no longer polled.
+                let (objects, remote, object) = (self.clone(), remote.clone(), name.to_owned());
+                let read = async move { remote.hedge.read(|| objects.get_range_inner(&object, range.clone()).boxed()).await };
+                let ended = |e| Err(Error::internal(format!("the task that reads object \"{name}\" ended: {e}")));
+                AbortOnDropHandle::new(spawn::task("object-read", read)).await.unwrap_or_else(ended)
+            }
             None => request("read", name, self.get_range_inner(name, range).boxed()).await,
         };
         observe("get", wanted, &result);

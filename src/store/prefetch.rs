@@ -129,7 +129,7 @@ impl PrefetchPlan {
     async fn run(self: Arc<Self>, files: Vec<Arc<SstFile>>, batches: mpsc::Sender<BlockBatch>) -> Option<()> {
         let table = self.table;
         let mut rows = 0;
-        // Spawned, because the scan waits for the same footers while this task is blocked on the window.
+        // Spawned, because the scan waits for the same sections while this task is blocked on the window.
         let open = move |file: Arc<SstFile>| {
             AbortOnDropHandle::new(spawn::task("prefetch-open", async move { Some((file.section(table).await.ok()??, file)) }))
         };

@@ -68,7 +68,7 @@ impl Store {
 
     async fn verify_file(&self, info: &Arc<SstInfo>, found: &mut impl FnMut(Option<TableId>, String)) -> Result<()> {
         // Bypass the caches.
-        let file = SstFile::new(info.clone(), ReadContext::new(self.inner.objects.clone().without_disk_cache(), 0, 0));
+        let file = Arc::new(SstFile::new(info.clone(), ReadContext::new(self.inner.objects.clone().without_disk_cache(), 0, 0)));
         let sections = match damage(file.footer().await)? {
             Ok(sections) => sections,
             Err(problem) => {
@@ -97,7 +97,7 @@ fn damage<T>(result: Result<T>) -> Result<Result<T, String>> {
     }
 }
 
-async fn verify_table(file: &SstFile, table: &SstTable) -> Result<()> {
+async fn verify_table(file: &Arc<SstFile>, table: &SstTable) -> Result<()> {
     let Some(section) = file.section(table.table).await? else { return Err(Error::corruption("the table is missing")) };
     let count = section.index.blocks.len();
     let (mut last, mut rows) = (None::<Vec<u8>>, 0);

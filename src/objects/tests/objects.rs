@@ -59,3 +59,15 @@ fn a_directory_that_cannot_be_made_is_one_clear_error() {
     let error = ObjectStorage::open(file.join("below").to_str().unwrap()).unwrap_err();
     assert!(error.message().starts_with("could not create directory"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_remote_read_finishes_while_its_caller_is_not_polled() {
+    // With a fault injector, every request yields before it starts.
+    let objects = ObjectStorage::open("memory://").unwrap().with_faults(0, 0).as_if_remote();
+    objects.put("sst/a", Bytes::from_static(b"hello")).await.unwrap();
+    let mut read = std::pin::pin!(objects.get_range("sst/a", 1..3));
+    assert!(futures::FutureExt::now_or_never(read.as_mut()).is_none());
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    objects.delete("sst/a").await.unwrap();
+    assert_eq!(read.await.unwrap(), "el");
+}

@@ -142,7 +142,7 @@ impl CompactionJob {
     }
 
     /// Downloads the small sections of a file together. One after the other, each would cost two rounds of requests.
-    async fn open(&self, file: &SstFile) -> Result<()> {
+    async fn open(&self, file: &Arc<SstFile>) -> Result<()> {
         let is_small = |table| file.info.part(table).is_some_and(|part| file.info.size_of(part).bytes <= CACHED_WHOLE_READ);
         file.download(|table| is_small(table) && self.work.tables.binary_search_by_key(&table, |merge| merge.table).is_ok()).await?;
         file.footer().await.map(drop)

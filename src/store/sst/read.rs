@@ -15,11 +15,13 @@ use eddyline_env::{clock, spawn};
 use eddyline_objects::{LocalFile, ObjectStorage, TemporaryFile};
 use eddyline_protocol::SstInfo;
 use eddyline_types::{Error, ErrorKind, Result, SqlState, TableId};
+use futures::FutureExt;
 use std::ops::{Bound, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::OnceCell;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Bytes read from the end of a file when it is opened: usually all metadata of a small file.
 const TAIL_READ: u64 = 16 * 1024;
@@ -162,7 +164,7 @@ impl SstFile {
     }
 
     /// Copies the sections of some tables into the disk cache.
-    pub(crate) async fn download(&self, is_wanted: impl Fn(TableId) -> bool) -> Result<()> {
+    pub(crate) async fn download(self: &Arc<Self>, is_wanted: impl Fn(TableId) -> bool) -> Result<()> {
         if self.is_local() {
             return Ok(());
         }
@@ -264,7 +266,23 @@ impl SstFile {
     }
 
     /// The footer, read once.
-    pub(crate) async fn footer(&self) -> Result<&[SectionEntry]> {
+    pub(crate) async fn footer(self: &Arc<Self>) -> Result<&[SectionEntry]> {
+        loop {
+            if let Some(sections) = self.footer.get() {
+                return Ok(sections);
+            }
+            let mut open = self.clone().open().boxed();
+            let ended = |e| Error::internal(format!("the task that opens object \"{}\" ended: {e}", self.info.object));
+            match open.as_mut().now_or_never() {
+                Some(opened) => opened?,
+                // Other readers wait for this read, and the caller may be a stream that nobody polls, such as an idle cursor's.
+                None => AbortOnDropHandle::new(spawn::task("sst-open", open)).await.map_err(ended)??,
+            }
+        }
+    }
+
+    /// Sets `footer`, and `local` where it applies.
+    async fn open(self: Arc<Self>) -> Result<()> {
         let read = || async {
             let mut reads = 1;
             loop {
@@ -274,7 +292,7 @@ impl SstFile {
                 }
             }
         };
-        Ok(self.footer.get_or_try_init(read).await?)
+        self.footer.get_or_try_init(read).await.map(drop)
     }
 
     async fn read_footer(&self, again: bool) -> Result<Vec<SectionEntry>> {
@@ -310,16 +328,16 @@ impl SstFile {
     }
 
     /// A table's metadata, through the cache; `None` if the file has nothing of the table.
-    pub(crate) async fn section(&self, table: TableId) -> Result<Option<Arc<SstSection>>> {
+    pub(crate) async fn section(self: &Arc<Self>, table: TableId) -> Result<Option<Arc<SstSection>>> {
         self.load_section(table, true).await
     }
 
     /// The same for a scan. That of a temporary file would only evict entries that are read again.
-    pub(crate) async fn scanned_section(&self, table: TableId) -> Result<Option<Arc<SstSection>>> {
+    pub(crate) async fn scanned_section(self: &Arc<Self>, table: TableId) -> Result<Option<Arc<SstSection>>> {
         self.load_section(table, self.spilled.is_none()).await
     }
 
-    async fn load_section(&self, table: TableId, fills_cache: bool) -> Result<Option<Arc<SstSection>>> {
+    async fn load_section(self: &Arc<Self>, table: TableId, fills_cache: bool) -> Result<Option<Arc<SstSection>>> {
         let sections = self.footer().await?;
         let Ok(at) = sections.binary_search_by_key(&table, |entry| entry.table) else { return Ok(None) };
         let entry = &sections[at];
