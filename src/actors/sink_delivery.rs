@@ -26,6 +26,8 @@ use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Epoch, Error, ObjectId, Result, SqlState, TableId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -77,6 +79,8 @@ pub struct SinkDelivery {
     progress: TableDesc,
     options: watch::Receiver<ConnectorSpec>,
     stats: Arc<SinkStats>,
+    /// The positions of undelivered rows that have an error record. A retry rejects them again.
+    recorded: Mutex<BTreeSet<i64>>,
 }
 
 /// An open writer and its position in the log.
@@ -134,7 +138,17 @@ impl SinkDelivery {
         let Some(log) = node.log.clone() else { return Ok(None) };
         let table = |id| graph.table(id).cloned().ok_or_else(|| Error::internal(format!("the plan has no state table {id}")));
         let (changes, progress) = (table(log.changes)?, table(log.progress)?);
-        Ok(Some(SinkDelivery { shard_registry, relation: node.relation, node: node.clone(), log, changes, progress, options, stats }))
+        Ok(Some(SinkDelivery {
+            shard_registry,
+            relation: node.relation,
+            node: node.clone(),
+            log,
+            changes,
+            progress,
+            options,
+            stats,
+            recorded: Mutex::default(),
+        }))
     }
 
     /// Delivers until it is dropped.
@@ -439,6 +453,8 @@ impl SinkDelivery {
     fn record(&self, changes: SinkChanges, rejected: Vec<(usize, Error)>) -> SinkChanges {
         let mut kinds = changes.kinds.values().to_vec();
         let start = changes.end - kinds.len() as i64;
+        let mut recorded = self.recorded.lock();
+        *recorded = recorded.split_off(&self.stats.handover.delivered.load(Ordering::Relaxed));
         for (at, error) in rejected {
             let versions = versions_of(&changes, at);
             let position = start + versions.start as i64;
@@ -451,7 +467,9 @@ impl SinkDelivery {
                 message: with_hint(&error),
                 ..ErrorRecord::default()
             };
-            self.stats.handover.reject(position, record);
+            if recorded.insert(position) {
+                self.stats.handover.reject(position, record);
+            }
             kinds[versions].fill(change::SKIPPED);
         }
         self.shard_registry.wake(self.relation.into(), None);

@@ -85,6 +85,19 @@ def test_each_row_is_appended_once(server, clickhouse, proxy):
     server.expect(server.errors("s", "message LIKE '%positive%'"), [("t",)])
 
 
+def test_retries_record_a_rejected_row_once(server, clickhouse, proxy):
+    clickhouse.run(f"CREATE TABLE t (n UInt16) {APPENDED}")
+    server.run("CREATE TABLE t (n INT) APPEND ONLY", sink(proxy))
+    failures = []
+    proxy.intercept = lambda body, forward: failures.pop() if b"RowBinary" in body and failures else forward()
+    for count in (1, 2):
+        failures.extend([(503, b"busy")] * 3)
+        server.run("INSERT INTO t VALUES (1), (-1)")
+        until(lambda: clickhouse.rows("SELECT n FROM t"), [(1,)] * count)
+        server.run("FLUSH")
+        assert server.rows(server.errors("s", "count(*)")) == [(str(count),)]
+
+
 def test_upserts_outrank_those_of_an_earlier_sink(server, clickhouse, proxy):
     clickhouse.run("CREATE TABLE t (id Int32, n Int32, v UInt64, gone UInt8) ENGINE = ReplacingMergeTree(v, gone) ORDER BY id")
     create = sink(proxy, "type = 'upsert', primary_key = 'id'")
