@@ -6,25 +6,41 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How long an issuer may take, and the least time between two requests to it.
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_MS: u64 = 1000;
+/// A rejected credential is kept until it is this old, so that a missing permission does not flood the issuer.
+const MIN_AGE_MS: u64 = 10_000;
 
 /// A credential with its expiry in Unix milliseconds.
 pub(crate) type ExpiringCredential<T> = (T, u64);
 
 struct CachedCredential<T> {
     current: Result<ExpiringCredential<T>>,
+    issued_at_ms: u64,
     renew_at_ms: u64,
 }
 
-pub(crate) struct CredentialCache<T>(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<CachedCredential<T>>>>>>);
+struct CredentialEntry<T> {
+    cached: tokio::sync::Mutex<Option<CachedCredential<T>>>,
+    is_rejected: AtomicBool,
+}
+
+pub(crate) struct CredentialCache<T>(Mutex<BTreeMap<String, Arc<CredentialEntry<T>>>>);
 
 impl<T: Clone> CredentialCache<T> {
     pub const fn new() -> Self {
         CredentialCache(Mutex::new(BTreeMap::new()))
+    }
+
+    /// Has a credential renewed early, because a service rejected it.
+    pub fn invalidate(&self, settings: &str) {
+        if let Some(entry) = self.0.lock().get(settings) {
+            entry.is_rejected.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Renews a credential after half its lifetime. If that fails, the old one serves until it expires.
@@ -34,19 +50,22 @@ impl<T: Clone> CredentialCache<T> {
         let entry = {
             let mut all = self.0.lock();
             if !all.contains_key(&settings) {
-                all.retain(|_, entry| entry.try_lock().map_or(true, |cached| cached.as_ref().is_none_or(is_valid)));
+                all.retain(|_, entry| entry.cached.try_lock().map_or(true, |cached| cached.as_ref().is_none_or(is_valid)));
             }
-            all.entry(settings).or_default().clone()
+            all.entry(settings).or_insert_with(|| Arc::new(CredentialEntry { cached: None.into(), is_rejected: false.into() })).clone()
         };
-        let mut entry = entry.lock().await;
-        if let Some(cached) = entry.as_ref().filter(|cached| clock::unix_millis() < cached.renew_at_ms) {
+        let mut slot = entry.cached.lock().await;
+        let max_age_ms = if entry.is_rejected.load(Ordering::Relaxed) { MIN_AGE_MS } else { u64::MAX };
+        let due_ms = |cached: &CachedCredential<T>| cached.renew_at_ms.min(cached.issued_at_ms.saturating_add(max_age_ms));
+        if let Some(cached) = slot.as_ref().filter(|cached| clock::unix_millis() < due_ms(cached)) {
             return cached.current.clone();
         }
         let timed_out = || Error::unavailable(format!("the lookup of credentials timed out after {} s", ISSUE_TIMEOUT.as_secs()));
         let issued = clock::timeout(ISSUE_TIMEOUT, issue).await.unwrap_or_else(|| Err(timed_out()));
         let now = clock::unix_millis();
         let renew_at_ms = now + issued.as_ref().map_or(0, |(_, expiry)| expiry.saturating_sub(now) / 2).max(RETRY_MS);
-        let current = issued.or_else(|error| entry.take().filter(is_valid).map_or(Err(error), |old| old.current));
-        entry.insert(CachedCredential { current, renew_at_ms }).current.clone()
+        let current = issued.or_else(|error| slot.take().filter(is_valid).map_or(Err(error), |old| old.current));
+        entry.is_rejected.store(false, Ordering::Relaxed);
+        slot.insert(CachedCredential { current, issued_at_ms: now, renew_at_ms }).current.clone()
     }
 }

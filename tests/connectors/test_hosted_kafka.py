@@ -14,6 +14,7 @@ import zlib
 from unittest import mock
 
 import fastavro
+import psycopg
 import pytest
 from aws_msk_iam_sasl_signer import MSKAuthTokenProvider
 from botocore.credentials import Credentials
@@ -30,8 +31,8 @@ SCHEMA = {"type": "record", "name": "r", "fields": [{"name": "id", "type": "int"
 
 
 class TokenEndpoint(Web):
-    def __init__(self):
-        self.issued = {}
+    def __init__(self, lifetime=LIFETIME):
+        self.lifetime, self.issued = lifetime, {}
         super().__init__(self.handle)
         given = {"method": "oidc", "token.endpoint.url": self.url, "client.id": "ann", "client.secret": "s3cret", "scope": "a b", "extensions": "logicalCluster=lkc-1"}
         self.options = ", ".join(f"properties.sasl.oauthbearer.{name} = '{value}'" for name, value in given.items())
@@ -40,8 +41,8 @@ class TokenEndpoint(Web):
         if base64.b64decode(headers["authorization"][6:]) != b"ann:s3cret" or body != b"grant_type=client_credentials&scope=a+b":
             return 401, {"error": "invalid_client"}
         token = f"opaque-{len(self.issued)}"
-        self.issued[token] = time.time() + LIFETIME
-        return 200, {"access_token": token, "expires_in": LIFETIME}
+        self.issued[token] = time.time() + self.lifetime
+        return 200, {"access_token": token, "expires_in": self.lifetime}
 
 
 def msk_expiry(token, issued):
@@ -83,6 +84,48 @@ def test_expiring_tokens_lose_nothing(server, broker, folder):
     server.run("ALTER TABLE idle_aws_msk_iam RESUME", "ALTER TABLE idle_oauthbearer RESUME")
     until(lambda: [sorted(ids(broker, target)) == list(range(count)) for target in targets], all)
     assert min(len(endpoint.issued), len(sts.issued)) > SECONDS / LIFETIME
+
+
+@pytest.mark.parametrize("kind", ["source", pytest.param("sink", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("mechanism", ["OAUTHBEARER", "AWS_MSK_IAM"])
+def test_a_revoked_token_is_replaced(server, broker, folder, mechanism, kind):
+    is_oauth = mechanism == "OAUTHBEARER"
+    issuer, source, target = TokenEndpoint(3600) if is_oauth else Sts(3600), broker.topic(), broker.topic()
+    proxy = SaslProxy(broker, folder, lambda token: issuer.issued[token] if is_oauth else msk_expiry(token, issuer.issued))
+    options = {"source": broker.options(source), "sink": broker.options(target)}
+    options[kind] = f"{proxy.options(source if kind == 'source' else target, mechanism)}, {issuer.options}"
+    server.run(f"CREATE TABLE t (id INT) APPEND ONLY WITH ({options['source']}) {JSON}", f"CREATE SINK s FROM t WITH ({options['sink']}) {JSON}")
+    broker.produce(source, ['{"id": 1}'])
+    until(lambda: ids(broker, target), [1])
+    issuer.issued.update({name: 0 if is_oauth else (value[0], 0) for name, value in issuer.issued.items()})
+    # A new password ends the open connections, after the fetch that each may be in.
+    proxy.password = "another"
+    for number in (2, 3, 4):
+        broker.produce(source, [json.dumps({"id": number})])
+        until(lambda: sorted(ids(broker, target)), list(range(1, number + 1)), seconds=120)
+
+
+def test_glue_gets_new_keys_after_it_rejects_the_old(server, broker):
+    sts, topic = Sts(3600), broker.topic()
+    glue = Web(lambda *_: (400, {"__type": "AccessDeniedException"}))
+    registry = f"aws.glue.schema_arn = 'arn:aws:glue:{REGION}:1:schema/r/s', aws.endpoint_url = '{glue.url}', {sts.options}"
+
+    def issued_after_an_attempt():
+        with pytest.raises(psycopg.Error, match="AccessDeniedException"):
+            server.run(f"CREATE SOURCE s WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE AVRO ({registry})")
+        return len(sts.issued)
+
+    start = time.monotonic()
+    until(issued_after_an_attempt, 2)
+    assert time.monotonic() - start > 9, "a missing permission must not flood STS"
+
+
+def test_a_message_larger_than_the_producer_queue_is_rejected(server, broker):
+    topic = broker.topic()
+    sink = f"CREATE SINK s FROM t WITH ({broker.options(topic)}, properties.queue.buffering.max.kbytes = 10, on_error = 'record') {JSON}"
+    server.run("CREATE TABLE t (id INT, v TEXT) APPEND ONLY", sink, "INSERT INTO t VALUES (1, repeat('x', 20000)), (2, repeat('x', 10200))")
+    until(lambda: ids(broker, topic), [2])
+    server.expect(server.errors("s", "message LIKE '%queue.buffering.max.kbytes is 10%'"), [("t",)])
 
 
 def test_a_failed_login_names_its_cause(server, broker, folder):

@@ -20,6 +20,8 @@ const REGION: &str = "aws.region";
 const KEY_ID: &str = "aws.credentials.access_key_id";
 /// Keys without an expiry are looked up again after half this time, because their file may change.
 const PERMANENT_KEYS_MS: u64 = 600_000;
+/// The exceptions for revoked or expired keys, which can come with status 400.
+const REJECTED_KEYS: [&str; 3] = ["AccessDeniedException", "ExpiredTokenException", "UnrecognizedClientException"];
 
 static TEMPORARY_KEYS: CredentialCache<AwsKeys> = CredentialCache::new();
 
@@ -86,6 +88,11 @@ impl AwsIdentity {
             Ok((keys, expiry))
         };
         Ok(TEMPORARY_KEYS.get(format!("{self:?}"), Box::pin(issue)).await?.0)
+    }
+
+    /// Has temporary keys renewed early, because a service rejected them.
+    pub fn invalidate_keys(&self) {
+        TEMPORARY_KEYS.invalidate(&format!("{self:?}"));
     }
 
     async fn assume(&self, role: &AssumedRole, keys: &AwsKeys) -> Result<AwsKeys> {
@@ -164,6 +171,9 @@ impl AwsService {
         }
         let found: Value = response.json();
         let name = found["__type"].as_str().and_then(|name| name.rsplit('#').next()).unwrap_or_default().to_owned();
+        if response.status == 403 || REJECTED_KEYS.contains(&name.as_str()) {
+            self.identity.invalidate_keys();
+        }
         let message = first_line(found["message"].as_str().or(found["Message"].as_str()).unwrap_or_default());
         Err(AwsException { error: self.client.error(format!("status {} {name} {message}", response.status).trim_end()), name })
     }

@@ -1,6 +1,6 @@
 //! librdkafka clients and their settings. They reconnect indefinitely and report errors to a context.
 
-use super::tokens::KafkaHandle;
+use super::tokens::{KafkaHandle, TokenIssuer};
 use super::{KafkaConnection, TopicSelection};
 use crate::Offsets;
 use eddyline_env::clock::{self, Instant};
@@ -10,7 +10,7 @@ use rdkafka::Statistics;
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, ConsumerContext, StreamConsumer};
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, DeliveryResult, ProducerContext};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +22,7 @@ pub(crate) struct KafkaClientContext(Arc<Mutex<ClientStatus>>);
 
 #[derive(Debug, Default)]
 struct ClientStatus {
+    issuer: Option<TokenIssuer>,
     reason: Option<String>,
     /// Why there is no valid token. It is the cause of any other error.
     token_error: Option<String>,
@@ -53,6 +54,9 @@ impl ClientContext for KafkaClientContext {
     fn error(&self, error: KafkaError, reason: &str) {
         let mut last = self.0.lock();
         last.count += 1;
+        if let (Some(issuer), Some(RDKafkaErrorCode::Authentication)) = (&last.issuer, error.rdkafka_error_code()) {
+            issuer.invalidate_token();
+        }
         if last.logged.is_none_or(|at| at.elapsed() > LOG_EVERY) {
             last.logged = Some(clock::now());
             tracing::warn!(%error, "kafka: {}", crate::redact::for_log(&reason));
@@ -169,7 +173,8 @@ pub(super) fn create<C: KafkaHandle + FromClientConfigAndContext<KafkaClientCont
     connection: &KafkaConnection,
     config: &ClientConfig,
 ) -> Result<Arc<C>> {
-    let created = config.create_with_context(KafkaClientContext::default());
+    let status = ClientStatus { issuer: connection.issuer.clone(), ..ClientStatus::default() };
+    let created = config.create_with_context(KafkaClientContext(Arc::new(status.into())));
     let client = Arc::new(created.map_err(|error| crate::options::refused(format!("could not create a Kafka client: {error}")))?);
     if let Some(issuer) = connection.issuer.clone() {
         issuer.supply(Arc::<C>::downgrade(&client));

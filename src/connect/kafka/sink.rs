@@ -26,6 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The producer's queue size, which also bounds a message.
 const QUEUE_BYTES: usize = 100 << 20;
+const QUEUE_SETTING: &str = "queue.buffering.max.kbytes";
 
 /// What the headers of a record and of its batch add to a message, at most.
 const RECORD_OVERHEAD: usize = 97;
@@ -50,7 +51,7 @@ const PRODUCER: [(&str, &str); 5] = [
     ("partitioner", "murmur2_random"),
     ("linger.ms", "5"),
     ("compression.type", "lz4"),
-    ("queue.buffering.max.kbytes", "131072"),
+    (QUEUE_SETTING, "131072"),
 ];
 
 impl KafkaSinkSpec {
@@ -253,6 +254,7 @@ impl BlockingKafkaWriter {
 
     /// Returns once every message has a delivery report. Sends nothing if a message is known to be rejected.
     fn send(&self, changes: &SinkChanges) -> Result<SinkWriteOutcome> {
+        let queue_kib = self.spec.connection.settings.get(QUEUE_SETTING).and_then(|kib| kib.parse::<usize>().ok());
         let (mut messages, mut bytes, mut too_large) = (Vec::new(), Vec::new(), Vec::new());
         let mut rejected =
             self.encoder.each(&changes.kinds, &changes.rows, clock::unix_millis(), |EncodedMessage { row, key, value }| {
@@ -261,8 +263,16 @@ impl BlockingKafkaWriter {
                     let start = bytes.len();
                     part.map(|part| bytes.extend_from_slice(part)).map(|()| start..bytes.len())
                 }));
-                if bytes.len() - start + RECORD_OVERHEAD > self.limit && too_large.last().is_none_or(|(last, _)| *last != row) {
-                    let message = format!("the message has {} bytes, but the topic's limit is {}", bytes.len() - start, self.limit);
+                let size = bytes.len() - start;
+                let exceeded = if size + RECORD_OVERHEAD > self.limit {
+                    Some(format!("the topic's limit is {}", self.limit))
+                } else {
+                    // The queue counts only values.
+                    let too_small = queue_kib.filter(|kib| value.is_some_and(|value| value.len() > kib * 1024));
+                    too_small.map(|kib| format!("properties.{QUEUE_SETTING} is {kib}"))
+                };
+                if let Some(limit) = exceeded.filter(|_| too_large.last().is_none_or(|(last, _)| *last != row)) {
+                    let message = format!("the message has {size} bytes, but {limit}");
                     too_large.push((row, Error::user(SqlState::LIMIT_EXCEEDED, message)));
                 }
                 Ok(())

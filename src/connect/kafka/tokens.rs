@@ -127,6 +127,14 @@ impl TokenIssuer {
         TOKENS.get(format!("{self:?}"), Box::pin(issue)).await
     }
 
+    /// Has the token renewed early, because a broker rejected it.
+    pub fn invalidate_token(&self) {
+        if let TokenIssuer::Msk(identity) = self {
+            identity.invalidate_keys();
+        }
+        TOKENS.invalidate(&format!("{self:?}"));
+    }
+
     /// Keeps a client supplied until it is dropped.
     pub fn supply(self, client: Weak<dyn KafkaHandle>) {
         spawn::task("renew Kafka tokens", async move {
