@@ -18,8 +18,9 @@ use std::time::Duration;
 const SPLIT: &str = "session";
 /// Reading pauses when so much waits for the shard.
 const BATCH_BYTES: usize = 1 << 20;
+const SMALL_READ_BYTES: usize = BATCH_BYTES / 32;
 const TICK: Duration = Duration::from_millis(500);
-/// Brokers write each message by itself. Waiting this long after a read makes the next one larger.
+/// Brokers write each message by itself. Waiting this long after a small read makes the next one larger.
 const LINGER: Duration = Duration::from_millis(3);
 
 pub(crate) struct MqttSourceSpec {
@@ -178,7 +179,12 @@ impl MessageFeed for MqttFeed {
         client.queue(&self.spec.subscription(&RetainForwardRule::OnNewSubscribe))?;
         let [mut heard_at, mut pinged_at, mut sent_at] = [clock::now(); 3];
         loop {
+            let waiting = self.bytes;
             self.take_packets(&mut client)?;
+            let is_shard_busy = out.capacity() == 0;
+            if is_shard_busy && (1..SMALL_READ_BYTES).contains(&(self.bytes - waiting)) {
+                clock::sleep(LINGER).await;
+            }
             let reads = self.bytes < BATCH_BYTES;
             if !reads {
                 heard_at = clock::now();
@@ -193,7 +199,7 @@ impl MessageFeed for MqttFeed {
                 biased;
                 acks = self.pending.released() => client.socket.output.extend_from_slice(&acks),
                 permit = out.reserve(), if self.bytes > 0 || sent_at.elapsed() > TICK => {
-                    let is_small = self.bytes < BATCH_BYTES / 32;
+                    let is_small = self.bytes < SMALL_READ_BYTES;
                     permit.map_err(|_| Error::cancelled("the source's shard has ended"))?.send(Ok(self.finish_batch()));
                     sent_at = clock::now();
                     if is_small {
