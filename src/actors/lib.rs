@@ -30,6 +30,7 @@ mod message;
 mod shard;
 pub mod shard_registry;
 pub mod sink_delivery;
+mod sink_progress;
 mod sink_stats;
 pub mod state;
 pub mod stats;

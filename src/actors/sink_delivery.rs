@@ -7,6 +7,8 @@
 //! the row can no longer be sent again.
 
 use crate::shard_registry::ShardRegistry;
+use crate::sink_progress::SinkProgressRow;
+pub use crate::sink_progress::sink_log_end;
 pub use crate::sink_stats::{SinkDetail, SinkStats};
 use crate::stats::{add, get};
 use arrow::array::{AsArray, Int64Array, RecordBatch};
@@ -20,10 +22,10 @@ use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::fault::{RelationFault, TARGET_DIVERGED};
 use eddyline_protocol::plan::{SinkLog, SinkNode, change};
 use eddyline_protocol::watermark::UNKNOWN;
-use eddyline_protocol::{ConnectorSpec, ErrorRecord, FragmentGraph, OperatorKind, TableDesc};
-use eddyline_store::{ScanOptions, Store};
+use eddyline_protocol::{ConnectorSpec, ErrorRecord, FragmentGraph, TableDesc};
+use eddyline_store::ScanOptions;
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Epoch, Error, ObjectId, Result, SqlState, TableId};
+use eddyline_types::{Epoch, Error, ObjectId, Result, SqlState};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -93,37 +95,6 @@ struct ActiveSinkWriter {
     /// The target stores its position, so no change is sent twice.
     keeps_position: bool,
     on_error: OnError,
-}
-
-/// The committed row of the progress table.
-struct SinkProgressRow {
-    next: i64,
-    first: i64,
-    /// The epoch in which the sink began.
-    created_epoch: i64,
-    /// The epoch at which it was read.
-    epoch: Epoch,
-}
-
-impl SinkProgressRow {
-    async fn read(store: &Store, table: TableId) -> Result<Option<Self>> {
-        let snapshot = store.snapshot();
-        let mut rows = snapshot.scan(table, snapshot.committed(table), ScanOptions::default());
-        let Some(batch) = rows.next().await.transpose()?.filter(|b| b.num_rows() > 0) else { return Ok(None) };
-        let value = |column: usize| batch.column(column).as_primitive::<Int64Type>().value(0);
-        Ok(Some(SinkProgressRow { next: value(0), first: value(1), created_epoch: value(2), epoch: snapshot.committed(table) }))
-    }
-}
-
-/// The committed end of a job's sink log, if it has one.
-pub async fn sink_log_end(store: &Store, graph: &FragmentGraph) -> Result<Option<i64>> {
-    let progress = graph.fragments.iter().find_map(|fragment| match &fragment.chain.last()?.kind {
-        OperatorKind::Sink(sink) => graph.table(sink.log.as_ref()?.progress),
-        _ => None,
-    });
-    let Some(table) = progress else { return Ok(None) };
-    store.register(table);
-    Ok(SinkProgressRow::read(store, table.id).await?.map(|progress| progress.next))
 }
 
 impl SinkDelivery {
@@ -323,6 +294,15 @@ impl SinkDelivery {
         Ok(())
     }
 
+    /// Advances past changes that the target has accepted.
+    fn note_written(&self, target: &mut ActiveSinkWriter, changes: &SinkChanges, rows: &metrics::Counter) {
+        target.uncounted += changes.kinds.values().iter().filter(|kind| **kind != change::SKIPPED).count() as u64;
+        target.next = changes.end;
+        if !target.writer.batching().is_transactional {
+            self.note_delivered(target, rows);
+        }
+    }
+
     /// Records that everything written is durable in the target.
     fn note_delivered(&self, target: &mut ActiveSinkWriter, rows: &metrics::Counter) {
         let taken = std::mem::take(&mut target.uncounted);
@@ -387,11 +367,12 @@ impl SinkDelivery {
             let count = changes.kinds.len();
             let (split_at, rejected) = match target.writer.write(changes.clone()).await? {
                 SinkWriteOutcome::All => {
-                    target.uncounted += changes.kinds.values().iter().filter(|kind| **kind != change::SKIPPED).count() as u64;
-                    target.next = changes.end;
-                    if !target.writer.batching().is_transactional {
-                        self.note_delivered(target, rows);
-                    }
+                    self.note_written(target, &changes, rows);
+                    continue;
+                }
+                SinkWriteOutcome::Prefix(written) => {
+                    self.note_written(target, &changes.part(0, written), rows);
+                    parts.push(changes.part(written, count));
                     continue;
                 }
                 SinkWriteOutcome::RetryAfter(pause, error) => {

@@ -18,6 +18,11 @@ const MIN_AGE_MS: u64 = 10_000;
 /// A credential with its expiry in Unix milliseconds.
 pub(crate) type ExpiringCredential<T> = (T, u64);
 
+/// A service's reason for rejecting a credential, followed by what [`CredentialCache::invalidate`] returned.
+pub(crate) fn with_renewal_error(reason: &str, renewal_error: Option<Error>) -> String {
+    renewal_error.map_or_else(|| reason.to_owned(), |error| format!("{reason}; could not renew the credentials: {error}"))
+}
+
 struct CachedCredential<T> {
     current: Result<ExpiringCredential<T>>,
     issued_at_ms: u64,
@@ -27,6 +32,7 @@ struct CachedCredential<T> {
 struct CredentialEntry<T> {
     cached: tokio::sync::Mutex<Option<CachedCredential<T>>>,
     is_rejected: AtomicBool,
+    renewal_error: Mutex<Option<Error>>,
 }
 
 pub(crate) struct CredentialCache<T>(Mutex<BTreeMap<String, Arc<CredentialEntry<T>>>>);
@@ -36,11 +42,11 @@ impl<T: Clone> CredentialCache<T> {
         CredentialCache(Mutex::new(BTreeMap::new()))
     }
 
-    /// Has a credential renewed early, because a service rejected it.
-    pub fn invalidate(&self, settings: &str) {
-        if let Some(entry) = self.0.lock().get(settings) {
-            entry.is_rejected.store(true, Ordering::Relaxed);
-        }
+    /// Has a credential renewed early, because a service rejected it. Returns the error of the last renewal, if that failed.
+    pub fn invalidate(&self, settings: &str) -> Option<Error> {
+        let entry = self.0.lock().get(settings)?.clone();
+        entry.is_rejected.store(true, Ordering::Relaxed);
+        entry.renewal_error.lock().clone()
     }
 
     /// Renews a credential after half its lifetime. If that fails, the old one serves until it expires.
@@ -52,7 +58,8 @@ impl<T: Clone> CredentialCache<T> {
             if !all.contains_key(&settings) {
                 all.retain(|_, entry| entry.cached.try_lock().map_or(true, |cached| cached.as_ref().is_none_or(is_valid)));
             }
-            all.entry(settings).or_insert_with(|| Arc::new(CredentialEntry { cached: None.into(), is_rejected: false.into() })).clone()
+            let empty = || Arc::new(CredentialEntry { cached: None.into(), is_rejected: false.into(), renewal_error: None.into() });
+            all.entry(settings).or_insert_with(empty).clone()
         };
         let mut slot = entry.cached.lock().await;
         let max_age_ms = if entry.is_rejected.load(Ordering::Relaxed) { MIN_AGE_MS } else { u64::MAX };
@@ -64,6 +71,7 @@ impl<T: Clone> CredentialCache<T> {
         let issued = clock::timeout(ISSUE_TIMEOUT, issue).await.unwrap_or_else(|| Err(timed_out()));
         let now = clock::unix_millis();
         let renew_at_ms = now + issued.as_ref().map_or(0, |(_, expiry)| expiry.saturating_sub(now) / 2).max(RETRY_MS);
+        *entry.renewal_error.lock() = issued.as_ref().err().cloned();
         let current = issued.or_else(|error| slot.take().filter(is_valid).map_or(Err(error), |old| old.current));
         entry.is_rejected.store(false, Ordering::Relaxed);
         slot.insert(CachedCredential { current, issued_at_ms: now, renew_at_ms }).current.clone()

@@ -130,7 +130,7 @@ impl SinkWriter for Redacted<Box<dyn SinkWriter>> {
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         let mut written = self.redactor.result(self.inner.write(changes).await)?;
         match &mut written {
-            SinkWriteOutcome::All => {}
+            SinkWriteOutcome::All | SinkWriteOutcome::Prefix(_) => {}
             SinkWriteOutcome::RejectedRows(rows) => rows.iter_mut().for_each(|(_, error)| *error = self.redactor.error(error)),
             SinkWriteOutcome::RejectedBatch(error) | SinkWriteOutcome::RetryAfter(_, error) | SinkWriteOutcome::Stopped(error) => {
                 *error = self.redactor.error(error)

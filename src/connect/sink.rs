@@ -125,11 +125,13 @@ impl Default for SinkBatching {
     }
 }
 
-/// The result of a write. Unless it is `All`, the target has applied no change or tolerates duplicates.
+/// The result of a write. Unless it is `All` or `Prefix`, the target has applied no change or tolerates duplicates.
 #[derive(Debug)]
 pub enum SinkWriteOutcome {
     /// All changes were accepted, with their end position if the target stores one.
     All,
+    /// The same for only this many changes, at least one. The rest was not sent.
+    Prefix(usize),
     /// These rows were rejected permanently, by ascending index in the batch.
     RejectedRows(Vec<(usize, Error)>),
     /// At least one unidentified row was rejected permanently.

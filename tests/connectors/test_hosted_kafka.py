@@ -21,7 +21,7 @@ from botocore.credentials import Credentials
 
 from harness import Web, free_port, until
 from harness.aws import REGION, Glue, Sts, keys
-from harness.sasl import PASSWORD, SaslProxy
+from harness.sasl import PASSWORD, USER, SaslProxy
 
 JSON = "FORMAT PLAIN ENCODE JSON"
 SECONDS = int(os.environ.get("TOKEN_SECONDS", "12"))
@@ -126,6 +126,55 @@ def test_a_message_larger_than_the_producer_queue_is_rejected(server, broker):
     server.run("CREATE TABLE t (id INT, v TEXT) APPEND ONLY", sink, "INSERT INTO t VALUES (1, repeat('x', 20000)), (2, repeat('x', 10200))")
     until(lambda: ids(broker, topic), [2])
     server.expect(server.errors("s", "message LIKE '%queue.buffering.max.kbytes is 10%'"), [("t",)])
+
+
+@pytest.mark.parametrize(
+    "setting", ["queue.buffering.max.kbytes = '64MB'", "batch.size = 1.5", "linger.ms = '1s'", "message.timeout.ms = '30s'", "retries = 4294967297"]
+)
+def test_a_number_that_librdkafka_would_misread_is_refused(server, broker, setting):
+    server.run("CREATE TABLE t (id INT) APPEND ONLY")
+    with pytest.raises(psycopg.errors.InvalidParameterValue, match=setting.split()[0]):
+        server.run(f"CREATE SINK s FROM t WITH ({broker.options(broker.topic())}, properties.{setting}) {JSON}")
+
+
+@pytest.mark.parametrize("exactly_once", ["true", pytest.param("false", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("limit", ["quota", pytest.param("queue", marks=pytest.mark.nightly)])
+def test_a_batch_that_takes_longer_than_the_timeout_is_delivered(server, broker, folder, limit, exactly_once):
+    proxy, topic, count = SaslProxy(broker, folder), broker.topic(), 1500
+    proxy.bytes_per_second = 100_000
+    settings = ["sync.call.timeout = '10s'", "compression.type = 'none'", f"sasl.username = '{USER}'", f"sasl.password = '{PASSWORD}'"]
+    settings += ["queue.buffering.max.messages = 5"] if limit == "queue" else []
+    options = ", ".join([proxy.options(topic, "PLAIN"), f"exactly_once = '{exactly_once}'", *(f"properties.{setting}" for setting in settings)])
+    server.run("CREATE TABLE t (id INT, v TEXT) APPEND ONLY", f"CREATE SINK s FROM t WITH ({options}) {JSON}")
+    server.run(f"INSERT INTO t SELECT n, repeat('x', 1000) FROM generate_series(0, {count - 1}) n")
+    if exactly_once == "true":
+        until(lambda: bool(ids(broker, topic)), True, seconds=60)
+        server.kill()
+        server.restart()
+    until(lambda: sorted(ids(broker, topic)), list(range(count)), seconds=90)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("service", ["OAUTHBEARER", "AWS_MSK_IAM", "glue"])
+def test_a_rejected_login_names_its_failed_renewal(server, broker, folder, service):
+    issuer, topic = TokenEndpoint(3600) if service == "OAUTHBEARER" else Sts(3600), broker.topic()
+    if service == "glue":
+        glue = Web(lambda *_: (400, {"__type": "AccessDeniedException"}))
+        registry = f"aws.glue.schema_arn = 'arn:aws:glue:{REGION}:1:schema/r/s', aws.endpoint_url = '{glue.url}', {issuer.options}"
+        create = f"CREATE SOURCE s WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE AVRO ({registry})"
+    else:
+        create = f"CREATE SOURCE s (id INT) WITH ({SaslProxy(broker, folder, lambda _: 0).options(topic, service)}, {issuer.options}) {JSON}"
+
+    def blames_the_issuer():
+        with pytest.raises(psycopg.Error) as failure:
+            server.run(create)
+        return "could not renew the credentials" in str(failure.value)
+
+    assert not blames_the_issuer()
+    issuer.stop()
+    until(blames_the_issuer, True, seconds=60)
+    issuer.start()
+    until(blames_the_issuer, False, seconds=60)
 
 
 def test_a_failed_login_names_its_cause(server, broker, folder):

@@ -77,6 +77,7 @@ class SaslProxy(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), SaslConnection)
         self.broker, self.port, self.expiry_of = broker, self.server_address[1], expiry_of
         self.password, self.is_down, self.extensions, self.requests = PASSWORD, False, {}, set()
+        self.bytes_per_second = math.inf
         self.certificates = Certificates(folder)
         self.context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self.certificates.authority)
         self.context.load_cert_chain(self.certificates.bundle("server"))
@@ -114,6 +115,7 @@ class SaslConnection(socketserver.BaseRequestHandler):
             is_logged_in = not proxy.is_down and log_in(client, upstream, self.exchange_for)
             while is_logged_in and (request := frame(client)) and time.time() < self.expiry and proxy.password == self.password and not proxy.is_down:
                 proxy.requests.add(request[:2] + request[8:200])
+                time.sleep(len(request) / proxy.bytes_per_second)
                 send(upstream, request)
                 # Clients must not learn the broker's own address.
                 send(client, frame(upstream).replace(its, own))

@@ -3,7 +3,7 @@
 pub(crate) mod glue;
 pub(crate) mod signature;
 
-use crate::expiring::CredentialCache;
+use crate::expiring::{CredentialCache, with_renewal_error};
 use crate::http_client::{HTTP_SCHEMES, ServiceClient, ServiceResponse};
 use crate::options::{self, OptionReader, invalid, refused};
 use crate::tls::TlsCertificates;
@@ -90,9 +90,9 @@ impl AwsIdentity {
         Ok(TEMPORARY_KEYS.get(format!("{self:?}"), Box::pin(issue)).await?.0)
     }
 
-    /// Has temporary keys renewed early, because a service rejected them.
-    pub fn invalidate_keys(&self) {
-        TEMPORARY_KEYS.invalidate(&format!("{self:?}"));
+    /// Has temporary keys renewed early, because a service rejected them. Returns the error of the last renewal.
+    pub fn invalidate_keys(&self) -> Option<Error> {
+        TEMPORARY_KEYS.invalidate(&format!("{self:?}"))
     }
 
     async fn assume(&self, role: &AssumedRole, keys: &AwsKeys) -> Result<AwsKeys> {
@@ -171,10 +171,10 @@ impl AwsService {
         }
         let found: Value = response.json();
         let name = found["__type"].as_str().and_then(|name| name.rsplit('#').next()).unwrap_or_default().to_owned();
-        if response.status == 403 || REJECTED_KEYS.contains(&name.as_str()) {
-            self.identity.invalidate_keys();
-        }
+        let is_rejected = response.status == 403 || REJECTED_KEYS.contains(&name.as_str());
+        let renewal_error = if is_rejected { self.identity.invalidate_keys() } else { None };
         let message = first_line(found["message"].as_str().or(found["Message"].as_str()).unwrap_or_default());
-        Err(AwsException { error: self.client.error(format!("status {} {name} {message}", response.status).trim_end()), name })
+        let reason = with_renewal_error(format!("status {} {name} {message}", response.status).trim_end(), renewal_error);
+        Err(AwsException { error: self.client.error(reason), name })
     }
 }

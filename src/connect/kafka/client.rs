@@ -3,6 +3,7 @@
 use super::tokens::{KafkaHandle, TokenIssuer};
 use super::{KafkaConnection, TopicSelection};
 use crate::Offsets;
+use crate::expiring::with_renewal_error;
 use eddyline_env::clock::{self, Instant};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
@@ -54,16 +55,15 @@ impl ClientContext for KafkaClientContext {
     fn error(&self, error: KafkaError, reason: &str) {
         let mut last = self.0.lock();
         last.count += 1;
-        if let (Some(issuer), Some(RDKafkaErrorCode::Authentication)) = (&last.issuer, error.rdkafka_error_code()) {
-            issuer.invalidate_token();
-        }
+        let rejected = last.issuer.as_ref().filter(|_| error.rdkafka_error_code() == Some(RDKafkaErrorCode::Authentication));
+        let reason = with_renewal_error(reason, rejected.and_then(TokenIssuer::invalidate_token));
         if last.logged.is_none_or(|at| at.elapsed() > LOG_EVERY) {
             last.logged = Some(clock::now());
             tracing::warn!(%error, "kafka: {}", crate::redact::for_log(&reason));
         }
         // "All brokers are down" is less specific than the last broker's error.
         if last.reason.is_none() || !reason.contains("brokers are down") {
-            last.reason = Some(reason.to_owned());
+            last.reason = Some(reason);
         }
     }
 }

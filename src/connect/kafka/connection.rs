@@ -18,6 +18,9 @@ const ALIASES: [(&str, &str); 5] = [
     ("message.timeout.ms", "delivery.timeout.ms"),
 ];
 
+/// The endings of integer settings. librdkafka would read '64MB' as 64, and '010' as 8.
+const INTEGER_SUFFIXES: [&str; 8] = [".ms", "bytes", ".messages", ".size", ".ttl", ".per.connection", "retries", "compression.level"];
+
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct KafkaConnection {
     /// By librdkafka's names.
@@ -41,6 +44,13 @@ impl KafkaConnection {
                 let value = match name {
                     "acks" if !matches!(value, "all" | "-1" | "1") => return Err(invalid(option, value, "'all' or 1")),
                     _ if name.ends_with(".pem") => crate::tls::pem_text(value).ok_or_else(|| invalid(option, "...", "PEM text"))?,
+                    "linger.ms" => {
+                        let millis = value.trim().parse::<f64>().ok().filter(|millis| millis.is_finite());
+                        millis.ok_or_else(|| invalid(option, value, "a number without a unit"))?.to_string()
+                    }
+                    _ if INTEGER_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) => {
+                        value.trim().parse::<i32>().map_err(|_| invalid(option, value, "a 32-bit integer without a unit"))?.to_string()
+                    }
                     _ => value.to_owned(),
                 };
                 if settings.insert(name.to_owned(), value).is_some() {
@@ -65,6 +75,11 @@ impl KafkaConnection {
     /// How long a request for metadata, offsets or a transaction may take.
     pub(super) fn timeout(&self, default: Duration) -> Duration {
         self.call_timeout.unwrap_or(default)
+    }
+
+    /// A setting in milliseconds, if it is given.
+    pub(super) fn duration(&self, name: &str) -> Option<Duration> {
+        Duration::try_from_secs_f64(self.settings.get(name)?.parse::<f64>().ok()? / 1000.0).ok()
     }
 
     /// Fails with the issuer's own error if it gives no token.

@@ -12,6 +12,7 @@ mod fingerprints;
 mod message;
 mod partitions;
 mod reader;
+mod send_window;
 mod sink;
 mod token_unsafe;
 mod tokens;

@@ -4,6 +4,7 @@
 //! to the sink. A new writer aborts its predecessor's open transaction, fences it, and reads the position.
 
 use super::client::{KafkaClientContext, consumer_settings, create, settings, wait_for_persistent_error};
+use super::send_window::{MESSAGE_OVERHEAD_BYTES, SendWindow};
 use super::{CONNECT_TIMEOUT, KafkaConnection, partitions};
 use crate::options::OptionReader;
 use crate::sink::{SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options};
@@ -13,11 +14,13 @@ use eddyline_env::{clock, spawn};
 use eddyline_formats::message::{EncodedMessage, MessageEncoder};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use parking_lot::Mutex;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The producer's queue size, which also bounds a message.
 const QUEUE_BYTES: usize = 100 << 20;
 const QUEUE_SETTING: &str = "queue.buffering.max.kbytes";
+const QUEUE_POLL: Duration = Duration::from_millis(5);
 
 /// What the headers of a record and of its batch add to a message, at most.
 const RECORD_OVERHEAD: usize = 97;
@@ -84,8 +88,14 @@ impl KafkaSinkSpec {
     }
 
     fn delivery_timeout(&self) -> Duration {
-        let millis = self.connection.settings.get("delivery.timeout.ms").and_then(|millis| millis.parse().ok());
-        self.timeout().max(Duration::from_millis(millis.unwrap_or(0)))
+        self.timeout().max(self.connection.duration("delivery.timeout.ms").unwrap_or_default())
+    }
+
+    fn send_window(&self) -> SendWindow {
+        let given = ["delivery.timeout.ms", "transaction.timeout.ms"].into_iter().filter_map(|name| self.connection.duration(name));
+        // 0 means no timeout.
+        let shortest = given.filter(|timeout| !timeout.is_zero()).fold(self.delivery_timeout().min(TIMEOUT), Duration::min);
+        SendWindow::new(shortest, self.connection.duration("linger.ms").unwrap_or_default())
     }
 
     /// The topic's `max.message.bytes`; `None` if the brokers do not tell.
@@ -154,11 +164,19 @@ async fn create_topic(spec: &KafkaSinkSpec, partitions: i32, copies: i32) -> Res
 /// Runs the producer's blocking calls off the async runtime.
 pub(crate) struct KafkaWriter(Arc<BlockingKafkaWriter>);
 
+/// A message whose key and value are ranges of its batch's buffer.
+struct BufferedMessage {
+    row: usize,
+    parts: [Option<Range<usize>>; 2],
+}
+
 struct BlockingKafkaWriter {
     spec: KafkaSinkSpec,
     encoder: MessageEncoder,
     /// Bytes of the largest message.
     limit: usize,
+    queue_kib: Option<usize>,
+    window: Mutex<SendWindow>,
     producer: Arc<BaseProducer<KafkaClientContext>>,
     /// Only reads the group's offset; `None` if positions are not stored.
     group: Option<Arc<BaseConsumer<KafkaClientContext>>>,
@@ -182,6 +200,8 @@ impl KafkaWriter {
                 group = Some(create(&spec.connection, &consumer_settings(&spec.connection, Some(&name))?)?);
             }
             Ok(KafkaWriter(Arc::new(BlockingKafkaWriter {
+                queue_kib: spec.connection.settings.get(QUEUE_SETTING).and_then(|kib| kib.parse().ok()),
+                window: spec.send_window().into(),
                 spec,
                 encoder,
                 limit: limit.unwrap_or(QUEUE_BYTES).min(QUEUE_BYTES),
@@ -234,11 +254,13 @@ impl BlockingKafkaWriter {
         self.producer.begin_transaction().map_err(self.failed("could not begin a Kafka transaction"))?;
         let failed = self.failed("could not commit a Kafka transaction");
         let done = self.send(changes).and_then(|written| {
-            if !matches!(written, SinkWriteOutcome::All) {
-                return self.producer.abort_transaction(self.spec.timeout()).map(|()| written).map_err(&failed);
-            }
+            let end = match written {
+                SinkWriteOutcome::All => changes.end,
+                SinkWriteOutcome::Prefix(count) => changes.start() + count as i64,
+                _ => return self.producer.abort_transaction(self.spec.timeout()).map(|()| written).map_err(&failed),
+            };
             let mut position = TopicPartitionList::new();
-            position.add_partition_offset(&self.spec.topic, 0, Offset::Offset(changes.end)).map_err(&failed)?;
+            position.add_partition_offset(&self.spec.topic, 0, Offset::Offset(end)).map_err(&failed)?;
             let group = group.group_metadata().ok_or_else(|| Error::internal("a consumer without a group"))?;
             self.check_connection()?;
             self.producer.send_offsets_to_transaction(&position, &group, self.spec.timeout()).map_err(&failed)?;
@@ -252,23 +274,23 @@ impl BlockingKafkaWriter {
         done
     }
 
-    /// Returns once every message has a delivery report. Sends nothing if a message is known to be rejected.
+    /// Returns once every sent message has a delivery report. Sends nothing if a message is known to be rejected.
     fn send(&self, changes: &SinkChanges) -> Result<SinkWriteOutcome> {
-        let queue_kib = self.spec.connection.settings.get(QUEUE_SETTING).and_then(|kib| kib.parse::<usize>().ok());
         let (mut messages, mut bytes, mut too_large) = (Vec::new(), Vec::new(), Vec::new());
         let mut rejected =
             self.encoder.each(&changes.kinds, &changes.rows, clock::unix_millis(), |EncodedMessage { row, key, value }| {
                 let start = bytes.len();
-                messages.push([key, value].map(|part| {
+                let parts = [key, value].map(|part| {
                     let start = bytes.len();
                     part.map(|part| bytes.extend_from_slice(part)).map(|()| start..bytes.len())
-                }));
+                });
+                messages.push(BufferedMessage { row, parts });
                 let size = bytes.len() - start;
                 let exceeded = if size + RECORD_OVERHEAD > self.limit {
                     Some(format!("the topic's limit is {}", self.limit))
                 } else {
                     // The queue counts only values.
-                    let too_small = queue_kib.filter(|kib| value.is_some_and(|value| value.len() > kib * 1024));
+                    let too_small = self.queue_kib.filter(|kib| value.is_some_and(|value| value.len() > kib * 1024));
                     too_small.map(|kib| format!("properties.{QUEUE_SETTING} is {kib}"))
                 };
                 if let Some(limit) = exceeded.filter(|_| too_large.last().is_none_or(|(last, _)| *last != row)) {
@@ -282,30 +304,57 @@ impl BlockingKafkaWriter {
             rejected.sort_by_key(|(row, _)| *row);
             return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }
-        let deadline = clock::now() + self.spec.delivery_timeout();
-        let failed = self.failed("could not send messages to Kafka");
-        let sent = messages.into_iter().try_for_each(|parts| {
-            let [key, payload] = parts.map(|part| part.map(|range| &bytes[range]));
-            let mut record = BaseRecord::<[u8], [u8]> { key, payload, ..BaseRecord::to(&self.spec.topic) };
-            while let Err((error, back)) = self.producer.send(record) {
-                if error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) || clock::now() > deadline {
-                    return Err(error);
-                }
-                self.producer.poll(Duration::from_millis(20));
-                record = back;
-            }
-            Ok(())
-        });
-        self.producer.flush(self.spec.delivery_timeout()).map_err(&failed)?;
-        // After the first message that fails, the producer refuses the others for that reason.
-        let Some(error) = self.producer.context().undelivered().or(sent.err()) else { return Ok(SinkWriteOutcome::All) };
+        let error = match self.produce(&messages, &bytes) {
+            Ok(outcome) => return Ok(outcome),
+            Err(error) => error,
+        };
         use RDKafkaErrorCode::{InvalidRecord, MessageBatchTooLarge, MessageSizeTooLarge};
         match error.rdkafka_error_code() {
             Some(code @ (InvalidRecord | MessageBatchTooLarge | MessageSizeTooLarge)) => {
                 Ok(SinkWriteOutcome::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, format!("Kafka rejects the message: {code}"))))
             }
-            _ => Err(failed(error)),
+            _ => Err(self.failed("could not send messages to Kafka")(error)),
         }
+    }
+
+    /// Sends whole rows, one window at a time, until the time budget is spent.
+    fn produce(&self, messages: &[BufferedMessage], bytes: &[u8]) -> Result<SinkWriteOutcome, KafkaError> {
+        let mut window = self.window.lock();
+        let (mut window_start, mut sent) = (clock::now(), 0);
+        let deadline = window_start + window.budget;
+        let mut rows = messages.chunk_by(|a, b| a.row == b.row).peekable();
+        while let Some(row) = rows.next() {
+            let queued = row.iter().try_for_each(|message| self.enqueue(message, bytes).map(|size| sent += size + MESSAGE_OVERHEAD_BYTES));
+            let has_more = rows.peek().is_some();
+            if queued.is_ok() && has_more && sent < window.bytes && clock::now() < deadline {
+                continue;
+            }
+            self.producer.flush(self.spec.delivery_timeout())?;
+            // After the first message that fails, the producer refuses the others for that reason.
+            self.producer.context().undelivered().map_or(queued, Err)?;
+            window.adapt(std::mem::take(&mut sent), clock::now().duration_since(window_start));
+            window_start = clock::now();
+            if has_more && window_start >= deadline {
+                return Ok(SinkWriteOutcome::Prefix(row[0].row + 1));
+            }
+        }
+        Ok(SinkWriteOutcome::All)
+    }
+
+    /// Waits for room in the producer's queue. Returns the message's size.
+    fn enqueue(&self, message: &BufferedMessage, bytes: &[u8]) -> Result<usize, KafkaError> {
+        let [key, payload] = message.parts.clone().map(|part| part.map(|range| &bytes[range]));
+        let mut record = BaseRecord::<[u8], [u8]> { key, payload, ..BaseRecord::to(&self.spec.topic) };
+        let mut deadline = None;
+        while let Err((error, back)) = self.producer.send(record) {
+            let is_late = clock::now() > *deadline.get_or_insert_with(|| clock::now() + self.spec.delivery_timeout());
+            if is_late || error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) {
+                return Err(error);
+            }
+            self.producer.poll(QUEUE_POLL);
+            record = back;
+        }
+        Ok(key.into_iter().chain(payload).map(<[u8]>::len).sum())
     }
 }
 

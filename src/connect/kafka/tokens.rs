@@ -10,7 +10,7 @@ use crate::http_client::{HTTP_SCHEMES, ServiceClient};
 use crate::options::{self, OptionReader, invalid};
 use crate::tls::TlsCertificates;
 use eddyline_env::{clock, spawn};
-use eddyline_types::Result;
+use eddyline_types::{Error, Result};
 use rdkafka::client::Client;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -127,12 +127,10 @@ impl TokenIssuer {
         TOKENS.get(format!("{self:?}"), Box::pin(issue)).await
     }
 
-    /// Has the token renewed early, because a broker rejected it.
-    pub fn invalidate_token(&self) {
-        if let TokenIssuer::Msk(identity) = self {
-            identity.invalidate_keys();
-        }
-        TOKENS.invalidate(&format!("{self:?}"));
+    /// Has the token renewed early, because a broker rejected it. Returns the error of the last renewal.
+    pub fn invalidate_token(&self) -> Option<Error> {
+        let of_keys = if let TokenIssuer::Msk(identity) = self { identity.invalidate_keys() } else { None };
+        TOKENS.invalidate(&format!("{self:?}")).or(of_keys)
     }
 
     /// Keeps a client supplied until it is dropped.
