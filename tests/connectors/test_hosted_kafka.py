@@ -137,14 +137,32 @@ def test_a_number_that_librdkafka_would_misread_is_refused(server, broker, setti
         server.run(f"CREATE SINK s FROM t WITH ({broker.options(broker.topic())}, properties.{setting}) {JSON}")
 
 
+def short_timeout_options(proxy, topic):
+    settings = ["sync.call.timeout = '10s'", "compression.type = 'none'", f"sasl.username = '{USER}'", f"sasl.password = '{PASSWORD}'"]
+    return ", ".join([proxy.options(topic, "PLAIN"), *(f"properties.{setting}" for setting in settings)])
+
+
+@pytest.mark.nightly
+def test_a_late_request_does_not_overwrite_newer_values(server, broker, folder):
+    proxy, topic = SaslProxy(broker, folder), broker.topic()
+    sink = f"CREATE SINK s FROM t WITH ({short_timeout_options(proxy, topic)}, exactly_once = 'false') FORMAT UPSERT ENCODE JSON"
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, v TEXT)", sink, "INSERT INTO t VALUES (1, 'first')")
+    server.expect("SELECT backlog FROM eddy_catalog.sinks", lambda rows: rows == [("0",)] and broker.read(topic))
+    proxy.bytes_per_second = 1000
+    server.run("UPDATE t SET v = repeat('x', 20000)")
+    server.expect("SELECT last_error IS NOT NULL FROM eddy_catalog.sinks", [("t",)], 60)
+    proxy.bytes_per_second = 1e9
+    server.run("UPDATE t SET v = 'last'")
+    until(lambda: [json.loads(value)["v"][:5] for _, value in broker.read(topic)], ["first", "xxxxx", "xxxxx", "last"], seconds=40)
+
+
 @pytest.mark.parametrize("exactly_once", ["true", pytest.param("false", marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("limit", ["quota", pytest.param("queue", marks=pytest.mark.nightly)])
 def test_a_batch_that_takes_longer_than_the_timeout_is_delivered(server, broker, folder, limit, exactly_once):
     proxy, topic, count = SaslProxy(broker, folder), broker.topic(), 1500
     proxy.bytes_per_second = 100_000
-    settings = ["sync.call.timeout = '10s'", "compression.type = 'none'", f"sasl.username = '{USER}'", f"sasl.password = '{PASSWORD}'"]
-    settings += ["queue.buffering.max.messages = 5"] if limit == "queue" else []
-    options = ", ".join([proxy.options(topic, "PLAIN"), f"exactly_once = '{exactly_once}'", *(f"properties.{setting}" for setting in settings)])
+    options = f"{short_timeout_options(proxy, topic)}, exactly_once = '{exactly_once}'"
+    options += ", properties.queue.buffering.max.messages = 5" if limit == "queue" else ""
     server.run("CREATE TABLE t (id INT, v TEXT) APPEND ONLY", f"CREATE SINK s FROM t WITH ({options}) {JSON}")
     server.run(f"INSERT INTO t SELECT n, repeat('x', 1000) FROM generate_series(0, {count - 1}) n")
     if exactly_once == "true":

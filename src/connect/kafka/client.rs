@@ -89,6 +89,10 @@ impl KafkaClientContext {
         self.0.lock().ends.iter().map(|((topic, partition), end)| (topics.split(topic, *partition), end.to_string())).collect()
     }
 
+    pub(super) fn has_undelivered(&self) -> bool {
+        self.0.lock().undelivered.is_some()
+    }
+
     /// The first delivery failure since the last call.
     pub(crate) fn undelivered(&self) -> Option<KafkaError> {
         self.0.lock().undelivered.take()
@@ -112,7 +116,11 @@ impl ProducerContext for KafkaClientContext {
 
     fn delivery(&self, result: &DeliveryResult<'_>, _: ()) {
         if let Err((error, _)) = result {
-            self.0.lock().undelivered.get_or_insert_with(|| error.clone());
+            let first = &mut self.0.lock().undelivered;
+            // A failure in a transaction purges the other messages, whose reports can come before its own.
+            if first.as_ref().is_none_or(|first| first.rdkafka_error_code() == Some(RDKafkaErrorCode::PurgeQueue)) {
+                *first = Some(error.clone());
+            }
         }
     }
 }

@@ -324,7 +324,7 @@ impl KafkaReader {
         self.note_progress();
         let Some(error) = failure else { return Ok(()) };
         tracing::warn!(topics = ?self.spec.topics, error = crate::redact::for_log(&error), "kafka: reading starts over");
-        self.outage = Some(self.consumer()?.context().unavailable("Kafka cannot be read", &error).message().to_owned());
+        self.outage = Some(self.consumer()?.context().unavailable("Kafka cannot be read", &error).to_string());
         self.reset_assignment()
     }
 

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,6 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The producer's queue size, which also bounds a message.
 const QUEUE_BYTES: usize = 100 << 20;
 const QUEUE_SETTING: &str = "queue.buffering.max.kbytes";
+const EVENT_POLL: Duration = Duration::from_millis(100);
 const QUEUE_POLL: Duration = Duration::from_millis(5);
 
 /// What the headers of a record and of its batch add to a message, at most.
@@ -135,8 +136,7 @@ pub(crate) async fn check_sink_connection(sink: ConnectorSpec) -> Result<()> {
             partitions::list(&asking, &spec.topic, spec.connection.timeout(partitions::TIMEOUT))?;
             let producer = spec.producer("eddyline-check", None)?;
             if spec.exactly_once {
-                let answer = producer.init_transactions(spec.connection.timeout(partitions::TIMEOUT));
-                answer.map_err(|e| producer.context().unavailable("could not initialize Kafka transactions", &e))?;
+                init_transactions(&producer, spec.connection.timeout(partitions::TIMEOUT))?;
             }
             Ok::<_, Error>(())
         });
@@ -147,6 +147,14 @@ pub(crate) async fn check_sink_connection(sink: ConnectorSpec) -> Result<()> {
         error = wait_for_persistent_error(&consumer, grace_period) => return Err(error),
     }
     format.encoder(&topic, &[], "").await.map(drop)
+}
+
+fn init_transactions(producer: &BaseProducer<KafkaClientContext>, timeout: Duration) -> Result<()> {
+    producer.init_transactions(timeout).map_err(|error| {
+        // The client reports a failed login only while it is polled.
+        producer.poll(EVENT_POLL);
+        producer.context().unavailable("could not initialize Kafka transactions", &error)
+    })
 }
 
 async fn create_topic(spec: &KafkaSinkSpec, partitions: i32, copies: i32) -> Result<()> {
@@ -194,8 +202,7 @@ impl KafkaWriter {
             let producer = spec.producer(&opening.name, limit)?;
             let mut group = None;
             if spec.exactly_once {
-                let answer = producer.init_transactions(spec.timeout());
-                answer.map_err(|e| producer.context().unavailable("could not initialize Kafka transactions", &e))?;
+                init_transactions(&producer, spec.timeout())?;
                 let name = format!("{}{}", spec.connection.group_prefix, opening.name);
                 group = Some(create(&spec.connection, &consumer_settings(&spec.connection, Some(&name))?)?);
             }
@@ -304,8 +311,14 @@ impl BlockingKafkaWriter {
             rejected.sort_by_key(|(row, _)| *row);
             return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }
+        let (failed, errors_before) = (self.failed("could not send messages to Kafka"), self.producer.context().count());
         let error = match self.produce(&messages, &bytes) {
             Ok(outcome) => return Ok(outcome),
+            // The brokers are only slow. Without transactions, nothing would keep this producer's requests from following its successor's.
+            Err(error @ KafkaError::Flush(_)) if !self.spec.exactly_once && self.producer.context().count() == errors_before => {
+                self.window.lock().reset();
+                return Ok(SinkWriteOutcome::RetryAfter(Duration::ZERO, failed(error)));
+            }
             Err(error) => error,
         };
         use RDKafkaErrorCode::{InvalidRecord, MessageBatchTooLarge, MessageSizeTooLarge};
@@ -313,12 +326,15 @@ impl BlockingKafkaWriter {
             Some(code @ (InvalidRecord | MessageBatchTooLarge | MessageSizeTooLarge)) => {
                 Ok(SinkWriteOutcome::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, format!("Kafka rejects the message: {code}"))))
             }
-            _ => Err(self.failed("could not send messages to Kafka")(error)),
+            _ => Err(failed(error)),
         }
     }
 
     /// Sends whole rows, one window at a time, until the time budget is spent.
     fn produce(&self, messages: &[BufferedMessage], bytes: &[u8]) -> Result<SinkWriteOutcome, KafkaError> {
+        if self.producer.in_flight_count() > 0 {
+            self.flush()?;
+        }
         let mut window = self.window.lock();
         let (mut window_start, mut sent) = (clock::now(), 0);
         let deadline = window_start + window.budget;
@@ -329,7 +345,7 @@ impl BlockingKafkaWriter {
             if queued.is_ok() && has_more && sent < window.bytes && clock::now() < deadline {
                 continue;
             }
-            self.producer.flush(self.spec.delivery_timeout())?;
+            self.flush()?;
             // After the first message that fails, the producer refuses the others for that reason.
             self.producer.context().undelivered().map_or(queued, Err)?;
             window.adapt(std::mem::take(&mut sent), clock::now().duration_since(window_start));
@@ -339,6 +355,21 @@ impl BlockingKafkaWriter {
             }
         }
         Ok(SinkWriteOutcome::All)
+    }
+
+    /// Waits for the delivery reports of all queued messages.
+    fn flush(&self) -> Result<(), KafkaError> {
+        let deadline = clock::now() + self.spec.delivery_timeout();
+        while let Err(error) = self.producer.flush(EVENT_POLL) {
+            if clock::now() > deadline {
+                return Err(error);
+            }
+            if self.spec.exactly_once && self.producer.context().has_undelivered() {
+                // A failed transaction sends no more, so what is still queued would get no report.
+                self.producer.purge(PurgeConfig::default().queue());
+            }
+        }
+        Ok(())
     }
 
     /// Waits for room in the producer's queue. Returns the message's size.
