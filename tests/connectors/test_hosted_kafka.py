@@ -156,6 +156,17 @@ def test_a_late_request_does_not_overwrite_newer_values(server, broker, folder):
     until(lambda: [json.loads(value)["v"][:5] for _, value in broker.read(topic)], ["first", "xxxxx", "xxxxx", "last"], seconds=40)
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize("setting", ["linger.ms = 5", "batch.size = 10000", "batch.num.messages = 5"])
+def test_a_row_that_the_broker_rejects_in_a_transaction_is_recorded(server, broker, setting):
+    topic = broker.topic(**{"max.message.bytes": "20000"})
+    settings = f"properties.message.max.bytes = 100000, properties.compression.type = 'none', properties.{setting}"
+    server.run("CREATE TABLE t (id INT, v TEXT) APPEND ONLY", f"CREATE SINK s FROM t WITH ({broker.options(topic)}, {settings}, on_error = 'record') {JSON}")
+    server.run("INSERT INTO t SELECT n, repeat('x', CASE n WHEN 150 THEN 25000 ELSE 700 END) FROM generate_series(0, 299) n")
+    until(lambda: sorted(ids(broker, topic)), [number for number in range(300) if number != 150], seconds=90)
+    server.expect(server.errors("s", "count(*)"), [("1",)])
+
+
 @pytest.mark.parametrize("exactly_once", ["true", pytest.param("false", marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("limit", ["quota", pytest.param("queue", marks=pytest.mark.nightly)])
 def test_a_batch_that_takes_longer_than_the_timeout_is_delivered(server, broker, folder, limit, exactly_once):

@@ -179,6 +179,7 @@ struct BufferedMessage {
 }
 
 struct BlockingKafkaWriter {
+    opening: SinkWriterParams,
     spec: KafkaSinkSpec,
     encoder: MessageEncoder,
     /// Bytes of the largest message.
@@ -209,6 +210,7 @@ impl KafkaWriter {
             Ok(KafkaWriter(Arc::new(BlockingKafkaWriter {
                 queue_kib: spec.connection.settings.get(QUEUE_SETTING).and_then(|kib| kib.parse().ok()),
                 window: spec.send_window().into(),
+                opening,
                 spec,
                 encoder,
                 limit: limit.unwrap_or(QUEUE_BYTES).min(QUEUE_BYTES),
@@ -397,7 +399,15 @@ impl SinkWriter for KafkaWriter {
     }
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
-        let writer = self.0.clone();
-        blocking(move || writer.write(&changes)).await
+        let (writer, start) = (self.0.clone(), changes.start());
+        let outcome = blocking(move || writer.write(&changes)).await?;
+        if self.0.spec.exactly_once && matches!(outcome, SinkWriteOutcome::RejectedBatch(_)) {
+            // The rejected messages leave a gap in the producer's sequence numbers, which would fail its next transaction.
+            *self = Self::open(self.0.opening.clone()).await?;
+            if self.position(start).await? > Some(start) {
+                return Err(Error::unavailable("another writer has advanced the sink's position"));
+            }
+        }
+        Ok(outcome)
     }
 }
