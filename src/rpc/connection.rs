@@ -1,8 +1,9 @@
 //! One connection: a task that reads frames, a task that writes them, calls and streams in between.
 //!
 //! The reader blocks only on the socket, so credits and responses always get through. The writer fails if the peer accepts no bytes for
-//! [`WRITE_TIMEOUT`]. Each side sends a frame at least every [`HEARTBEAT_INTERVAL`], and closes the connection after [`HEARTBEAT_TIMEOUT`] without one.
+//! [`WRITE_TIMEOUT`]. Each side sends a frame at least every [`HEARTBEAT_INTERVAL`], and closes the connection after [`HEARTBEAT_TIMEOUT`] without a byte.
 
+use crate::activity::SocketActivity;
 use crate::frame::{FrameKind, MAX_FRAME_BYTES, RpcFrame, protocol_error};
 use crate::handshake::{HANDSHAKE_TIMEOUT, Hello, exchange_hello};
 use crate::stream::{FlowControl, RpcStream, connection_lost};
@@ -21,6 +22,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
+use tokio_util::io::{InspectReader, InspectWriter};
 
 /// Capacity of the send queue.
 const SEND_QUEUE_FRAMES: usize = 256;
@@ -94,6 +96,8 @@ impl RpcConnection {
     where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let (reads, writes) = (SocketActivity::new(), SocketActivity::new());
+        let socket = InspectReader::new(InspectWriter::new(socket, writes.recorder()), reads.recorder());
         let (framed, other) = exchange_hello(socket, own, HANDSHAKE_TIMEOUT).await?;
         handler.admit(&other)?;
         let (sink, source) = framed.split();
@@ -109,8 +113,8 @@ impl RpcConnection {
             accepts: if connected { 0 } else { 1 },
         });
         let this = RpcConnection { inner };
-        spawn::task("rpc-writer", this.clone().write_loop(sink, queue));
-        spawn::task("rpc-reader", this.clone().read_loop(source));
+        spawn::task("rpc-writer", this.clone().write_loop(sink, queue, writes));
+        spawn::task("rpc-reader", this.clone().read_loop(source, reads));
         Ok(this)
     }
 
@@ -206,8 +210,12 @@ impl RpcConnection {
         }
     }
 
-    async fn write_loop<T>(self, mut sink: SplitSink<Framed<T, LengthDelimitedCodec>, Bytes>, mut queue: mpsc::Receiver<RpcFrame>)
-    where
+    async fn write_loop<T>(
+        self,
+        mut sink: SplitSink<Framed<T, LengthDelimitedCodec>, Bytes>,
+        mut queue: mpsc::Receiver<RpcFrame>,
+        writes: SocketActivity,
+    ) where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut end = self.inner.end.subscribe();
@@ -226,7 +234,7 @@ impl RpcConnection {
                 }
                 sink.flush().await
             };
-            match clock::timeout(WRITE_TIMEOUT, write).await {
+            match writes.idle_timeout(WRITE_TIMEOUT, write).await {
                 Some(Ok(())) => {}
                 Some(Err(e)) => {
                     self.finish(Error::unavailable(format!("the connection to node {} broke: {e}", self.inner.other.node)));
@@ -241,17 +249,18 @@ impl RpcConnection {
         let _ = clock::timeout(Duration::from_secs(1), sink.close()).await;
     }
 
-    async fn read_loop<T>(self, mut source: SplitStream<Framed<T, LengthDelimitedCodec>>)
+    async fn read_loop<T>(self, mut source: SplitStream<Framed<T, LengthDelimitedCodec>>, reads: SocketActivity)
     where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut end = self.inner.end.subscribe();
         loop {
             let next = tokio::select! {
-                next = clock::timeout(HEARTBEAT_TIMEOUT, source.next()) => next,
+                next = reads.idle_timeout(HEARTBEAT_TIMEOUT, source.next()) => next,
                 _ = end.wait_for(Option::is_some) => return,
             };
             let Some(next) = next else {
+                tracing::warn!(node = self.inner.other.node, "heartbeat timed out; closing the connection");
                 return self.finish(Error::unavailable(format!("node {} is silent", self.inner.other.node)));
             };
             let taken = match next {

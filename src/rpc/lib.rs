@@ -6,6 +6,7 @@
 //! Invariants: every queue is bounded or credited; every wait has a deadline; bytes that make no sense end the connection with one
 //! error and touch nothing else; nothing is sent twice (a call whose answer is lost is reported, not repeated).
 
+mod activity;
 pub mod connection;
 pub mod frame;
 pub mod handshake;

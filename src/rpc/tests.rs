@@ -230,3 +230,34 @@ async fn a_peer_that_takes_no_bytes_is_given_up() {
     }
     assert!(connection.ended().unwrap().message().contains("takes no bytes"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_link_carries_a_large_frame() {
+    async fn throttle(mut from: impl tokio::io::AsyncRead + Unpin, mut to: impl tokio::io::AsyncWrite + Unpin) {
+        let mut buffer = vec![0; 1 << 14];
+        while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            eddyline_env::clock::sleep(Duration::from_millis(100)).await;
+            if to.write_all(&buffer[..length]).await.is_err() {
+                return;
+            }
+        }
+    }
+    let [(ours, near), (theirs, far)] = [(); 2].map(|()| tokio::io::duplex(1 << 14));
+    let [near, far] = [near, far].map(tokio::io::split);
+    eddyline_env::spawn::task("link", futures::future::join(throttle(near.0, far.1), throttle(far.0, near.1)));
+    let (own, other) = (hello(1), hello(2));
+    let (caller, _callee) =
+        tokio::join!(RpcConnection::start(ours, &own, true, Arc::new(Echo)), RpcConnection::start(theirs, &other, false, Arc::new(Echo)));
+    let payload = Bytes::from(vec![7; 1 << 20]);
+    assert!(caller.unwrap().call(ECHO, payload.clone(), 6 * WAIT).await.unwrap() == payload);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_stops_inside_a_frame_is_given_up() {
+    let (connection, mut theirs) = bare().await;
+    eddyline_env::clock::sleep(Duration::from_secs(1)).await;
+    theirs.get_mut().write_all(&[0, 0, 1, 0, 7]).await.unwrap();
+    let stopped = eddyline_env::clock::now();
+    assert!(ended(&connection).await.message().contains("is silent"));
+    assert_eq!(stopped.elapsed(), crate::connection::HEARTBEAT_TIMEOUT);
+}
