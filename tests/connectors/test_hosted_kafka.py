@@ -143,6 +143,7 @@ def short_timeout_options(proxy, topic):
 
 
 @pytest.mark.nightly
+@pytest.mark.cluster_nightly
 def test_a_late_request_does_not_overwrite_newer_values(server, broker, folder):
     proxy, topic = SaslProxy(broker, folder), broker.topic()
     sink = f"CREATE SINK s FROM t WITH ({short_timeout_options(proxy, topic)}, exactly_once = 'false') FORMAT UPSERT ENCODE JSON"
@@ -158,6 +159,7 @@ def test_a_late_request_does_not_overwrite_newer_values(server, broker, folder):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("setting", ["linger.ms = 5", "batch.size = 10000", "batch.num.messages = 5"])
+@pytest.mark.cluster_nightly
 def test_a_row_that_the_broker_rejects_in_a_transaction_is_recorded(server, broker, setting):
     topic = broker.topic(**{"max.message.bytes": "20000"})
     settings = f"properties.message.max.bytes = 100000, properties.compression.type = 'none', properties.{setting}"
@@ -169,6 +171,7 @@ def test_a_row_that_the_broker_rejects_in_a_transaction_is_recorded(server, brok
 
 @pytest.mark.parametrize("exactly_once", ["true", pytest.param("false", marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("limit", ["quota", pytest.param("queue", marks=pytest.mark.nightly)])
+@pytest.mark.cluster_nightly
 def test_a_batch_that_takes_longer_than_the_timeout_is_delivered(server, broker, folder, limit, exactly_once):
     proxy, topic, count = SaslProxy(broker, folder), broker.topic(), 1500
     proxy.bytes_per_second = 100_000
