@@ -10,3 +10,4 @@ pub mod metrics;
 pub mod random;
 pub mod simulation;
 pub mod spawn;
+pub mod watchdog;

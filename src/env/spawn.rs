@@ -1,8 +1,8 @@
 //! Tasks and threads. All I/O tasks, including those of arbiters, run on one shared multi-thread runtime. Queries and sources have
-//! dedicated runtimes, because they can compute without yielding and must not delay heartbeats.
+//! dedicated runtimes, because they can compute without yielding and must not delay heartbeats. The [`watchdog`] covers what sessions compute inline.
 #![allow(clippy::disallowed_methods)]
 
-use crate::{clock, simulation};
+use crate::{clock, simulation, watchdog};
 use parking_lot::{Condvar, Mutex};
 use rayon::iter::{IndexedParallelIterator, IntoParallelRefIterator, ParallelIterator};
 use rayon::{ThreadPool, ThreadPoolBuilder};
@@ -128,7 +128,8 @@ where
     F::Output: Send + 'static,
 {
     tracing::trace!(task = name, "start");
-    if simulation::is_on() { simulated(Box::pin(future)) } else { handle().spawn(future) }
+    let future = Box::pin(future);
+    if simulation::is_on() { simulated(future) } else { handle().spawn(watchdog::watched(future)) }
 }
 
 fn simulated<T: Send + 'static>(future: futures::future::BoxFuture<'static, T>) -> JoinHandle<T> {

@@ -5,6 +5,7 @@
 //!
 //! A batch whose intermediate values are too large is evaluated in parts: see [`crate::memory`].
 
+use crate::blocking::LikePatterns;
 use crate::encode::{decode, positional_schema};
 use crate::errors::{from_datafusion, is_row_error};
 use crate::memory;
@@ -19,7 +20,7 @@ use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext
 use datafusion::logical_expr::{ColumnarValue, Expr, ExprSchemable};
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use datafusion::scalar::ScalarValue;
-use eddyline_env::clock;
+use eddyline_env::{clock, watchdog};
 use eddyline_types::{Error, Result};
 use std::cell::LazyCell;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ enum CompiledForm {
     /// The same for every row.
     Constant(ScalarValue),
     /// Everything else.
-    Physical(Arc<dyn PhysicalExpr>),
+    Physical(Arc<dyn PhysicalExpr>, LikePatterns),
 }
 
 /// Replaces the functions that DataFusion leaves to its optimizer: `coalesce`, and `now`, which becomes the transaction's time.
@@ -147,25 +148,27 @@ impl CompiledExpr {
         let kind = match expr {
             Expr::Column(c) => CompiledForm::Column(schema.index_of_column(c).map_err(from_datafusion)?),
             Expr::Literal(value, _) => CompiledForm::Constant(value.clone()),
-            other => CompiledForm::Physical(
-                create_physical_expr(
+            other => {
+                let physical = create_physical_expr(
                     &executable(other.clone()).map_err(from_datafusion)?,
                     &schema,
                     &ExecutionProps::new(),
                     &PhysicalPlanningContext::default(),
                 )
-                .map_err(from_datafusion)?,
-            ),
+                .map_err(from_datafusion)?;
+                let patterns = LikePatterns::of(physical.as_ref());
+                CompiledForm::Physical(physical, patterns)
+            }
         };
         let data_type = match &kind {
             CompiledForm::Column(i) => input.field(*i).data_type().clone(),
             CompiledForm::Constant(value) => value.data_type(),
-            CompiledForm::Physical(p) => p.data_type(schema.as_arrow()).map_err(from_datafusion)?,
+            CompiledForm::Physical(p, _) => p.data_type(schema.as_arrow()).map_err(from_datafusion)?,
         };
         let (constant_bytes, has_side_effects) = match &kind {
             CompiledForm::Column(_) => (0, false),
             CompiledForm::Constant(value) => (value.size().saturating_sub(size_of::<ScalarValue>()), false),
-            CompiledForm::Physical(p) => (memory::repeated_constant_bytes(p.as_ref()), memory::has_side_effects(p.as_ref())),
+            CompiledForm::Physical(p, _) => (memory::repeated_constant_bytes(p.as_ref()), memory::has_side_effects(p.as_ref())),
         };
         Ok(CompiledExpr { kind, data_type, constant_bytes, has_side_effects })
     }
@@ -181,7 +184,7 @@ impl CompiledExpr {
     /// Casts the result to a type. A stored plan keeps its column types even if a function's return type has changed.
     pub fn with_result_type(self, data_type: &DataType) -> Self {
         match self.kind {
-            CompiledForm::Physical(_) => CompiledExpr { data_type: data_type.clone(), ..self },
+            CompiledForm::Physical(..) => CompiledExpr { data_type: data_type.clone(), ..self },
             CompiledForm::Column(_) | CompiledForm::Constant(_) => self,
         }
     }
@@ -195,7 +198,7 @@ impl CompiledExpr {
     pub fn as_column(&self) -> Option<usize> {
         match &self.kind {
             CompiledForm::Column(i) => Some(*i),
-            CompiledForm::Constant(_) | CompiledForm::Physical(_) => None,
+            CompiledForm::Constant(_) | CompiledForm::Physical(..) => None,
         }
     }
 
@@ -224,15 +227,16 @@ impl CompiledExpr {
     fn evaluate_whole(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         let rows = batch.num_rows();
         memory::reserve(self.constant_bytes.saturating_mul(rows))?;
-        let physical = match &self.kind {
+        let (physical, patterns) = match &self.kind {
             CompiledForm::Column(i) => return Ok(batch.column(*i).clone()),
             CompiledForm::Constant(value) => return value.to_array_of_size(rows).map_err(from_datafusion),
-            CompiledForm::Physical(physical) => physical,
+            CompiledForm::Physical(physical, patterns) => (physical, patterns),
         };
         if rows == 0 {
             return Ok(arrow::array::new_empty_array(&self.data_type));
         }
-        let array = into_column(physical.evaluate(batch).map_err(from_datafusion)?, rows)?;
+        let value = watchdog::block_in_place_if(|| patterns.may_be_slow(batch), || physical.evaluate(batch));
+        let array = into_column(value.map_err(from_datafusion)?, rows)?;
         if array.len() != rows {
             return Err(Error::internal(format!("an expression gave {} values for {rows} rows", array.len())));
         }

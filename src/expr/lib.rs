@@ -14,6 +14,7 @@
 pub mod aggregates;
 pub mod assignment;
 pub mod bands;
+mod blocking;
 pub mod bound;
 pub mod casts;
 pub mod compiled;

@@ -79,8 +79,9 @@ pub fn has_allowance() -> bool {
     CEILING.get().is_some()
 }
 
-/// Fails with 53200 unless `bytes` more fit into the current allowance.
+/// Fails with 53200 unless `bytes` more fit into the current allowance. Also a safepoint.
 pub fn reserve(bytes: usize) -> Result<()> {
+    eddyline_env::watchdog::safepoint();
     match CEILING.get() {
         Some(ceiling) if allocated().saturating_add_unsigned(bytes as u64) > ceiling => Err(exceeded()),
         Some(_) | None => Ok(()),

@@ -75,6 +75,7 @@ pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
         .enable_all()
         .build()?;
     spawn::install(runtime.handle().clone());
+    eddyline_env::watchdog::start(runtime.handle().clone())?;
     Ok(runtime)
 }
 

@@ -428,6 +428,8 @@ macro_rules! functions {
                         Emit::<$out>::emit(body(), &mut out)?;
                         if <$out as KernelType>::IS_VARIABLE {
                             $crate::memory::check()?;
+                        } else {
+                            eddyline_env::watchdog::safepoint();
                         }
                     }
                     Ok(<$out as KernelType>::finish(out))

@@ -1,6 +1,8 @@
 //! Runs a translated regular expression. Plain patterns take linear time. Lookaround, back references and the search for the longest
 //! alternative backtrack, within a step limit.
 
+use crate::blocking::SLOW_REGEX_STEPS;
+use eddyline_env::watchdog;
 use eddyline_types::{Error, Result, SqlState};
 use fancy_regex::{Regex, RegexBuilder};
 
@@ -34,12 +36,20 @@ impl RegexMatcher {
         Ok(RegexMatcher { first, longest: prefers_longest.then(|| options.leftmost_longest(true).build()).transpose().map_err(failure)? })
     }
 
+    fn may_be_slow(&self, text: &str) -> bool {
+        text.len().saturating_mul(self.first.as_str().len()) > SLOW_REGEX_STEPS
+    }
+
     pub fn is_match(&self, text: &str) -> Result<bool> {
-        self.first.is_match(text).map_err(failure)
+        watchdog::block_in_place_if(|| self.may_be_slow(text), || self.first.is_match(text).map_err(failure))
     }
 
     /// The first match at or after a byte offset.
     pub fn captures<'t>(&self, text: &'t str, from: usize) -> Result<Option<Captures<'t>>> {
+        watchdog::block_in_place_if(|| self.may_be_slow(text), || self.search(text, from))
+    }
+
+    fn search<'t>(&self, text: &'t str, from: usize) -> Result<Option<Captures<'t>>> {
         let found = self.first.captures_from_pos(text, from).map_err(failure)?;
         match (found.as_ref().and_then(|found| found.get(0)), &self.longest) {
             (Some(whole), Some(longest)) if whole.end() < text.len() => longest.captures_from_pos(text, whole.start()).map_err(failure),

@@ -53,7 +53,7 @@ pub use text_search::is_text_search_function;
 pub use vectors::{EMBEDDING, VECTOR_OF};
 
 use crate::assignment::assign;
-use crate::{memory, pg_types};
+use crate::{blocking, memory, pg_types};
 use arrow::array::{Array, ArrayRef, new_null_array};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::Result as DfResult;
@@ -63,6 +63,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
 use datafusion::scalar::ScalarValue;
+use eddyline_env::watchdog;
 use eddyline_types::{Error, Result};
 use kernel::KernelCall;
 use resolve::{ResolvedCall, resolve};
@@ -345,7 +346,8 @@ impl OverloadedFunction {
     fn call(&self, args: &[ColumnarValue], rows: usize) -> Result<ArrayRef> {
         let (choice, args) = self.arguments(args)?;
         let call = KernelCall { args, rows, result: &choice.result };
-        let array = memory::within(memory::allowance(rows), || (choice.overload.kernel)(&call))?;
+        let run = || memory::within(memory::allowance(rows), || (choice.overload.kernel)(&call));
+        let array = watchdog::block_in_place_if(|| blocking::is_large(&call.args), run)?;
         memory::check()?;
         debug_assert_eq!(array.len(), rows, "{}", self.name);
         if array.data_type() == &choice.result { Ok(array) } else { crate::assignment::strict(&array, &choice.result) }

@@ -1,0 +1,48 @@
+//! Which calls may run long without reaching a [safepoint](eddyline_env::watchdog::safepoint).
+
+use crate::memory::value_bytes;
+use arrow::array::{ArrayRef, RecordBatch};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{Column, LikeExpr, Literal};
+use std::sync::Arc;
+
+/// Up to this size, a function that takes linear time stays well below the heartbeat timeout.
+const LARGE_INPUT_BYTES: usize = 1 << 20;
+/// Matching can take the length of the text times that of the pattern.
+const LONG_PATTERN_BYTES: usize = 128;
+/// The same product for one search of a regular expression.
+pub(crate) const SLOW_REGEX_STEPS: usize = 1 << 20;
+/// Each row's pattern may have to be compiled.
+const MANY_PATTERNS: usize = 1024;
+
+pub(crate) fn is_large(columns: &[ArrayRef]) -> bool {
+    columns.iter().map(|column| value_bytes(column, 0..column.len())).sum::<usize>() > LARGE_INPUT_BYTES
+}
+
+/// The pattern operands of LIKE in an expression. Arrow matches a whole batch in one call.
+#[derive(Clone, Debug)]
+pub(crate) struct LikePatterns(Vec<Arc<dyn PhysicalExpr>>);
+
+impl LikePatterns {
+    pub fn of(expr: &dyn PhysicalExpr) -> Self {
+        let (mut patterns, mut pending) = (Vec::new(), vec![expr]);
+        while let Some(part) = pending.pop() {
+            patterns.extend(part.downcast_ref::<LikeExpr>().map(|like| like.pattern().clone()));
+            pending.extend(part.children().into_iter().map(|child| child.as_ref()));
+        }
+        LikePatterns(patterns)
+    }
+
+    pub fn may_be_slow(&self, batch: &RecordBatch) -> bool {
+        !self.0.is_empty() && (is_large(batch.columns()) || self.0.iter().any(|pattern| may_be_costly(pattern.as_ref(), batch)))
+    }
+}
+
+fn may_be_costly(pattern: &dyn PhysicalExpr, batch: &RecordBatch) -> bool {
+    if let Some(literal) = pattern.downcast_ref::<Literal>() {
+        return literal.value().try_as_str().flatten().is_some_and(|text| text.len() > LONG_PATTERN_BYTES);
+    }
+    // The length of a computed pattern is not known yet.
+    let Some(texts) = pattern.downcast_ref::<Column>().and_then(|column| batch.columns().get(column.index())) else { return true };
+    texts.len() > MANY_PATTERNS || (0..texts.len()).any(|row| value_bytes(texts, row..row + 1) > LONG_PATTERN_BYTES)
+}

@@ -1,0 +1,45 @@
+"""Slow expressions that a session evaluates inline hold up neither other sessions nor the heartbeats between nodes."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from harness import connect, state, until
+
+pytestmark = pytest.mark.cluster_sample
+
+# More than the shared runtime has workers.
+SESSIONS = 3
+SLOW = r"length(regexp_replace(repeat(body, 300), '(x)', '\1y', 'g'))"
+STATEMENTS = {
+    "check": "INSERT INTO checked SELECT 'xxxx' FROM generate_series(1, 3000)",
+    "like": "SELECT repeat('a', 20000 * id) LIKE '%' || repeat('a_', 2000) || 'b%' FROM t WHERE id = 1",
+    "one value": "INSERT INTO checked VALUES (repeat('x', 12000))",
+    "returning": f"INSERT INTO plain SELECT 'xxxx' FROM generate_series(1, 3000) RETURNING {SLOW}",
+    "large argument": "SELECT length(to_tsvector(repeat('running dogs ', 1000000 * id))) FROM t WHERE id = 1",
+}
+
+
+@pytest.mark.parametrize(
+    "kind", [kind if kind in ("check", "like") else pytest.param(kind, marks=pytest.mark.nightly) for kind in STATEMENTS]
+)
+def test_other_sessions_go_on(server, kind):
+    server.run(
+        "CREATE TABLE t (id int PRIMARY KEY, v int)",
+        "INSERT INTO t VALUES (1, 0)",
+        "CREATE TABLE plain (body text)",
+        f"CREATE TABLE checked (body text CHECK ({SLOW} > 0))",
+        "BEGIN",
+        "UPDATE t SET v = 1",
+    )
+    clients = [connect(server.url) for _ in range(SESSIONS)]
+    active = "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND pid <> pg_backend_pid()"
+    with ThreadPoolExecutor(SESSIONS) as pool, connect(server.url) as observer:
+        running = [pool.submit(state, client, STATEMENTS[kind]) for client in clients]
+        until(lambda: observer.execute(active).fetchone()[0] == SESSIONS or any(one.done() for one in running), True)
+        for _ in range(20):
+            assert observer.execute("SELECT v FROM t WHERE id = 1").fetchone() == (0,)
+        assert not any(one.done() for one in running)
+        assert [one.result() for one in running] == [None] * SESSIONS
+    server.run("COMMIT")
+    assert server.connection.execute("SELECT v FROM t").fetchone() == (1,)
