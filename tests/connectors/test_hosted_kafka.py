@@ -23,6 +23,7 @@ from harness import Web, free_port, until
 from harness.aws import REGION, Glue, Sts, keys
 from harness.sasl import PASSWORD, USER, SaslProxy
 
+PRODUCE = b"\0\0"
 JSON = "FORMAT PLAIN ENCODE JSON"
 SECONDS = int(os.environ.get("TOKEN_SECONDS", "12"))
 LIFETIME = 10
@@ -137,8 +138,8 @@ def test_a_number_that_librdkafka_would_misread_is_refused(server, broker, setti
         server.run(f"CREATE SINK s FROM t WITH ({broker.options(broker.topic())}, properties.{setting}) {JSON}")
 
 
-def short_timeout_options(proxy, topic):
-    settings = ["sync.call.timeout = '10s'", "compression.type = 'none'", f"sasl.username = '{USER}'", f"sasl.password = '{PASSWORD}'"]
+def short_timeout_options(proxy, topic, seconds=10):
+    settings = [f"sync.call.timeout = '{seconds}s'", "compression.type = 'none'", f"sasl.username = '{USER}'", f"sasl.password = '{PASSWORD}'"]
     return ", ".join([proxy.options(topic, "PLAIN"), *(f"properties.{setting}" for setting in settings)])
 
 
@@ -154,7 +155,33 @@ def test_a_late_request_does_not_overwrite_newer_values(server, broker, folder):
     server.expect("SELECT last_error IS NOT NULL FROM eddy_catalog.sinks", [("t",)], 60)
     proxy.bytes_per_second = 1e9
     server.run("UPDATE t SET v = 'last'")
-    until(lambda: [json.loads(value)["v"][:5] for _, value in broker.read(topic)], ["first", "xxxxx", "xxxxx", "last"], seconds=40)
+    until(lambda: [json.loads(value)["v"][:5] for _, value in broker.read(topic)], ["first", "xxxxx", "last"], seconds=40)
+
+
+@pytest.mark.cluster_nightly
+@pytest.mark.parametrize("exactly_once", ["false", pytest.param("true", marks=pytest.mark.nightly)])
+def test_a_replaced_writer_sends_no_more(server, broker, folder, exactly_once):
+    fast, slow, topic = SaslProxy(broker, folder), SaslProxy(broker, folder), broker.topic()
+    slow.bytes_per_second, fast.context = 50_000, slow.context
+    options = f"{short_timeout_options(slow, topic, 30)}, exactly_once = '{exactly_once}'"
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, v TEXT)", f"CREATE SINK s FROM t WITH ({options}) FORMAT UPSERT ENCODE JSON")
+    server.run("INSERT INTO t SELECT n, repeat('x', 1000) FROM generate_series(1, 250) n")
+    until(lambda: any(request.startswith(PRODUCE) for request in set(slow.requests)), True)
+    server.run("UPDATE t SET v = 'new'", f"ALTER SINK s SET properties.bootstrap.server = '127.0.0.1:{fast.port}'")
+    server.expect("SELECT backlog FROM eddy_catalog.sinks", [("0",)])
+    # Long enough for the rest of the first batch to cross the slow link.
+    time.sleep(5)
+    assert [json.loads(value)["v"][:3] for value in dict(broker.read(topic)).values()] == ["new"] * 250
+
+
+@pytest.mark.nightly
+@pytest.mark.cluster_nightly
+def test_batches_fit_the_topic_when_the_message_limit_is_raised(server, broker):
+    topic = broker.topic(**{"max.message.bytes": "20000"})
+    settings = "properties.message.max.bytes = 100000, properties.compression.type = 'none'"
+    server.run("CREATE TABLE t (id INT, v TEXT) APPEND ONLY", f"CREATE SINK s FROM t WITH ({broker.options(topic)}, {settings}) {JSON}")
+    server.run("INSERT INTO t SELECT n, repeat('x', 700) FROM generate_series(0, 4999) n")
+    until(lambda: sorted(ids(broker, topic)) == list(range(5000)), True)
 
 
 @pytest.mark.nightly

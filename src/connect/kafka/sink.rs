@@ -20,8 +20,10 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The timeout of broker requests and message delivery.
@@ -30,6 +32,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The producer's queue size, which also bounds a message.
 const QUEUE_BYTES: usize = 100 << 20;
 const QUEUE_SETTING: &str = "queue.buffering.max.kbytes";
+/// librdkafka's `batch.size`.
+const DEFAULT_BATCH_BYTES: usize = 1_000_000;
 const EVENT_POLL: Duration = Duration::from_millis(100);
 const QUEUE_POLL: Duration = Duration::from_millis(5);
 
@@ -108,9 +112,13 @@ impl KafkaSinkSpec {
     }
 
     /// Without a known limit the brokers decide what is too large.
-    fn producer(&self, name: &str, limit: Option<usize>) -> Result<Arc<BaseProducer<KafkaClientContext>>> {
+    fn producer(&self, name: &str, limit: Option<usize>, topic_limit: Option<usize>) -> Result<Arc<BaseProducer<KafkaClientContext>>> {
         let mut config = settings(&self.connection, &PRODUCER)?;
         config.set("message.max.bytes", limit.unwrap_or(QUEUE_BYTES).clamp(1000, QUEUE_BYTES).to_string());
+        // Brokers apply the topic's limit to a whole batch of messages.
+        if let Some(bytes) = topic_limit.filter(|bytes| *bytes < DEFAULT_BATCH_BYTES && config.get("batch.size").is_none()) {
+            config.set("batch.size", bytes.max(1).to_string());
+        }
         if self.exactly_once {
             config.set("transactional.id", format!("{}{name}", self.connection.transaction_prefix));
             // A client that has bootstrapped again can hang when it sends offsets. It is replaced after a lost connection anyway.
@@ -134,7 +142,7 @@ pub(crate) async fn check_sink_connection(sink: ConnectorSpec) -> Result<()> {
         }
         let asked = spawn::blocking(move || {
             partitions::list(&asking, &spec.topic, spec.connection.timeout(partitions::TIMEOUT))?;
-            let producer = spec.producer("eddyline-check", None)?;
+            let producer = spec.producer("eddyline-check", None, None)?;
             if spec.exactly_once {
                 init_transactions(&producer, spec.connection.timeout(partitions::TIMEOUT))?;
             }
@@ -172,6 +180,22 @@ async fn create_topic(spec: &KafkaSinkSpec, partitions: i32, copies: i32) -> Res
 /// Runs the producer's blocking calls off the async runtime.
 pub(crate) struct KafkaWriter(Arc<BlockingKafkaWriter>);
 
+impl Drop for KafkaWriter {
+    fn drop(&mut self) {
+        self.0.is_abandoned.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The lock that all writers of a sink in this process share.
+fn send_lock(sink: &str) -> Arc<Mutex<()>> {
+    static LOCKS: Mutex<BTreeMap<String, Weak<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+    let mut locks = LOCKS.lock();
+    locks.retain(|_, lock| lock.strong_count() > 0);
+    let lock = locks.get(sink).and_then(Weak::upgrade).unwrap_or_default();
+    locks.insert(sink.to_owned(), Arc::downgrade(&lock));
+    lock
+}
+
 /// A message whose key and value are ranges of its batch's buffer.
 struct BufferedMessage {
     row: usize,
@@ -186,6 +210,12 @@ struct BlockingKafkaWriter {
     limit: usize,
     queue_kib: Option<usize>,
     window: Mutex<SendWindow>,
+    /// The outcome of the last write, if the messages that it still had in flight at its timeout are acknowledged.
+    unacknowledged: Mutex<Option<SinkWriteOutcome>>,
+    /// Set when the writer is dropped. A blocking write outlives it, and must stop by itself.
+    is_abandoned: AtomicBool,
+    /// Without transactions, a writer waits here for its predecessor's requests.
+    send_lock: Arc<Mutex<()>>,
     producer: Arc<BaseProducer<KafkaClientContext>>,
     /// Only reads the group's offset; `None` if positions are not stored.
     group: Option<Arc<BaseConsumer<KafkaClientContext>>>,
@@ -197,10 +227,11 @@ impl KafkaWriter {
         let spec = KafkaSinkSpec::parse(&opening.spec)?;
         spec.connection.check_token().await?;
         let encoder = spec.format.encoder(&spec.topic, &opening.key, &opening.name).await?;
-        let limit = if spec.max_message_bytes.is_some() { spec.max_message_bytes } else { spec.topic_limit().await };
+        let topic_limit = spec.topic_limit().await;
+        let limit = spec.max_message_bytes.or(topic_limit);
         blocking(move || {
             // The name is the transactional ID, and the consumer group whose offset is our position.
-            let producer = spec.producer(&opening.name, limit)?;
+            let producer = spec.producer(&opening.name, limit, topic_limit)?;
             let mut group = None;
             if spec.exactly_once {
                 init_transactions(&producer, spec.timeout())?;
@@ -210,6 +241,9 @@ impl KafkaWriter {
             Ok(KafkaWriter(Arc::new(BlockingKafkaWriter {
                 queue_kib: spec.connection.settings.get(QUEUE_SETTING).and_then(|kib| kib.parse().ok()),
                 window: spec.send_window().into(),
+                unacknowledged: Mutex::default(),
+                is_abandoned: AtomicBool::new(false),
+                send_lock: send_lock(&opening.name),
                 opening,
                 spec,
                 encoder,
@@ -257,8 +291,15 @@ impl BlockingKafkaWriter {
         }
     }
 
+    fn check_abandoned(&self) -> Result<(), KafkaError> {
+        if self.is_abandoned.load(Ordering::Relaxed) { Err(KafkaError::Canceled) } else { Ok(()) }
+    }
+
     fn write(&self, changes: &SinkChanges) -> Result<SinkWriteOutcome> {
-        let Some(group) = &self.group else { return self.send(changes) };
+        let Some(group) = &self.group else {
+            let _turn = self.send_lock.lock();
+            return self.send(changes);
+        };
         self.check_connection()?;
         self.producer.begin_transaction().map_err(self.failed("could not begin a Kafka transaction"))?;
         let failed = self.failed("could not commit a Kafka transaction");
@@ -274,6 +315,7 @@ impl BlockingKafkaWriter {
             self.check_connection()?;
             self.producer.send_offsets_to_transaction(&position, &group, self.spec.timeout()).map_err(&failed)?;
             self.check_connection()?;
+            self.check_abandoned().map_err(&failed)?;
             self.producer.commit_transaction(self.spec.timeout()).map(|()| written).map_err(&failed)
         });
         if done.is_err() {
@@ -337,6 +379,9 @@ impl BlockingKafkaWriter {
         if self.producer.in_flight_count() > 0 {
             self.flush()?;
         }
+        if let Some(outcome) = self.unacknowledged.lock().take() {
+            return self.producer.context().undelivered().map_or(Ok(outcome), Err);
+        }
         let mut window = self.window.lock();
         let (mut window_start, mut sent) = (clock::now(), 0);
         let deadline = window_start + window.budget;
@@ -347,13 +392,14 @@ impl BlockingKafkaWriter {
             if queued.is_ok() && has_more && sent < window.bytes && clock::now() < deadline {
                 continue;
             }
-            self.flush()?;
+            let outcome = || if has_more { SinkWriteOutcome::Prefix(row[0].row + 1) } else { SinkWriteOutcome::All };
+            self.flush().inspect_err(|_| *self.unacknowledged.lock() = queued.is_ok().then(outcome))?;
             // After the first message that fails, the producer refuses the others for that reason.
             self.producer.context().undelivered().map_or(queued, Err)?;
             window.adapt(std::mem::take(&mut sent), clock::now().duration_since(window_start));
             window_start = clock::now();
             if has_more && window_start >= deadline {
-                return Ok(SinkWriteOutcome::Prefix(row[0].row + 1));
+                return Ok(outcome());
             }
         }
         Ok(SinkWriteOutcome::All)
@@ -366,8 +412,8 @@ impl BlockingKafkaWriter {
             if clock::now() > deadline {
                 return Err(error);
             }
-            if self.spec.exactly_once && self.producer.context().has_undelivered() {
-                // A failed transaction sends no more, so what is still queued would get no report.
+            // A failed transaction sends no more, so what is still queued would get no report.
+            if self.spec.exactly_once && self.producer.context().has_undelivered() || self.check_abandoned().is_err() {
                 self.producer.purge(PurgeConfig::default().queue());
             }
         }
@@ -376,6 +422,7 @@ impl BlockingKafkaWriter {
 
     /// Waits for room in the producer's queue. Returns the message's size.
     fn enqueue(&self, message: &BufferedMessage, bytes: &[u8]) -> Result<usize, KafkaError> {
+        self.check_abandoned()?;
         let [key, payload] = message.parts.clone().map(|part| part.map(|range| &bytes[range]));
         let mut record = BaseRecord::<[u8], [u8]> { key, payload, ..BaseRecord::to(&self.spec.topic) };
         let mut deadline = None;
@@ -385,6 +432,7 @@ impl BlockingKafkaWriter {
                 return Err(error);
             }
             self.producer.poll(QUEUE_POLL);
+            self.check_abandoned()?;
             record = back;
         }
         Ok(key.into_iter().chain(payload).map(<[u8]>::len).sum())
