@@ -1,5 +1,7 @@
 """Redis and S3 as they are operated: eviction, moving slots, restricted and rotated keys."""
 
+import socket
+
 import pytest
 
 from harness import until
@@ -35,6 +37,25 @@ def test_a_slot_of_redis_cluster_moves(server):
         node.call("CLUSTER", "SETSLOT", str(slot), "NODE", new.call("CLUSTER", "MYID"))
     server.run("UPDATE t SET n = 2")
     until(lambda: new.all("row:*"), {"row:1": "2"})
+
+
+def test_a_new_writer_closes_its_predecessors_connections_to_redis_cluster(server):
+    cluster = RedisCluster()
+    node = cluster.nodes[1]
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, n INT)", f"CREATE SINK s FROM t WITH (connector = 'redis', redis.url = '{node.url[:-2]}', primary_key = 'id') {TEMPLATE}")
+    server.run("INSERT INTO t VALUES (1, 1)")
+    name = next(iter(until(lambda: cluster.all("eddyline:*"), bool))).split(":")[2]
+    assert f" name={name} " in node.text("CLIENT", "LIST")
+    # The first is what a network partition leaves of a connection.
+    stale, other = (socket.create_connection(("127.0.0.1", node.port), timeout=30) for _ in range(2))
+    for client, its_name in [(stale, name), (other, name + "0")]:
+        for line in [f"AUTH {node.password}", f"CLIENT SETNAME {its_name}"]:
+            client.sendall(f"{line}\r\n".encode())
+            assert client.recv(100) == b"+OK\r\n"
+    server.run("ALTER SINK s PAUSE", "ALTER SINK s RESUME", "UPDATE t SET n = 2")
+    until(lambda: cluster.all("row:*"), {"row:1": "2"})
+    other.sendall(b"PING\r\n")
+    assert (stale.recv(100), other.recv(100)) == (b"", b"+PONG\r\n")
 
 
 @pytest.mark.parametrize("node", [0, 1])

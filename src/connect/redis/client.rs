@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 use redis::aio::MultiplexedConnection;
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
-use redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
+use redis::cluster_routing::{MultipleNodeRoutingInfo, Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
 use redis::{Cmd, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, Pipeline, RedisConnectionInfo, RedisResult, Value};
 use std::time::Duration;
 
@@ -112,6 +112,23 @@ fn text(reply: Value) -> Option<String> {
     redis::from_redis_value(reply).ok()
 }
 
+async fn replace_clients(mut connection: ClusterConnection, name: &str) -> RedisResult<()> {
+    let primaries = || RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
+    connection.route_command(command(&[b"CLIENT", b"SETNAME", name.as_bytes()]), primaries()).await?;
+    let lists = connection.route_command(command(&[b"CLIENT", b"LIST", b"TYPE", b"normal"]), primaries()).await?;
+    let lists: std::collections::BTreeMap<String, String> = redis::from_redis_value(lists)?;
+    let named = format!(" name={name} ");
+    for (node, list) in &lists {
+        let Some((host, Ok(port))) = node.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) else { continue };
+        for line in list.lines().filter(|line| line.contains(&named)) {
+            let Some((id, _)) = line.strip_prefix("id=").and_then(|rest| rest.split_once(' ')) else { continue };
+            let route = RoutingInfo::SingleNode(SingleNodeRoutingInfo::ByAddress { host: host.to_owned(), port });
+            connection.route_command(command(&[b"CLIENT", b"KILL", b"ID", id.as_bytes(), b"SKIPME", b"yes"]), route).await?;
+        }
+    }
+    Ok(())
+}
+
 #[derive(Clone)]
 enum RedisConnection {
     Server(MultiplexedConnection),
@@ -136,6 +153,16 @@ impl RedisClient {
 
     pub fn is_cluster(&self) -> bool {
         matches!(self.connection, RedisConnection::Cluster(_))
+    }
+
+    /// In a cluster, closes other connections with this name and takes it, so that their delayed commands cannot follow ours.
+    /// Best effort: an ACL may deny `CLIENT`, and a node may be down.
+    pub async fn fence(&self, name: &str) {
+        let RedisConnection::Cluster(connection) = self.connection.clone() else { return };
+        let fenced = clock::timeout(CONNECT_TIMEOUT, replace_clients(connection, name)).await;
+        if !matches!(fenced, Some(Ok(()))) {
+            tracing::debug!(name, ?fenced, "could not close earlier Redis connections");
+        }
     }
 
     /// Sends pipelines concurrently, and returns their replies in order. In a cluster, the keys of each must be in one slot.

@@ -92,6 +92,7 @@ impl RedisSpec {
 pub(crate) struct RedisWriter {
     spec: RedisSpec,
     client: RedisClient,
+    name: String,
     position_keys: Vec<Vec<u8>>,
     /// The lowest value of `position_keys`.
     position: i64,
@@ -106,7 +107,7 @@ impl RedisWriter {
             true => (0..CLUSTER_POSITION_COPIES).map(|copy| format!("eddyline:sink:{name}:{copy}").into()).collect(),
             false => vec![format!("eddyline:sink:{name}").into()],
         };
-        Ok(RedisWriter { client, spec, position_keys, position: 0 })
+        Ok(RedisWriter { client, spec, name: name.to_owned(), position_keys, position: 0 })
     }
 
     fn position_reads(&self) -> Vec<redis::Cmd> {
@@ -148,6 +149,7 @@ impl RedisWriter {
 #[async_trait]
 impl SinkWriter for RedisWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
+        self.client.fence(&self.name).await;
         let replies = self.client.texts(self.position_reads()).await?;
         self.position = self.position_of(&replies, first).await;
         if self.position < first {
