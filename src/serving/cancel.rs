@@ -2,7 +2,9 @@
 //!
 //! A [`CancelToken`] is set once and stays set; the session makes a new one for every statement.
 
+use eddyline_env::{clock, watchdog};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::Arc;
 use std::task::Poll;
@@ -33,19 +35,19 @@ impl CancelReason {
 }
 
 /// Cancels a statement. Clones share their state.
-#[derive(Clone, Debug)]
-pub struct CancelToken(Arc<watch::Sender<Option<CancelReason>>>);
+#[derive(Clone, Debug, Default)]
+pub struct CancelToken(Arc<CancelState>);
 
-impl Default for CancelToken {
-    fn default() -> Self {
-        CancelToken(Arc::new(watch::channel(None).0))
-    }
+#[derive(Debug, Default)]
+struct CancelState {
+    reason: watch::Sender<Option<CancelReason>>,
+    deadline: Mutex<Option<clock::Instant>>,
 }
 
 impl CancelToken {
     /// Cancels the statement. The first reason wins.
     pub fn cancel(&self, reason: CancelReason) {
-        self.0.send_if_modified(|slot| {
+        self.0.reason.send_if_modified(|slot| {
             let first = slot.is_none();
             if first {
                 *slot = Some(reason);
@@ -56,17 +58,31 @@ impl CancelToken {
 
     /// The reason, if it was set.
     pub fn reason(&self) -> Option<CancelReason> {
-        *self.0.borrow()
+        *self.0.reason.borrow()
+    }
+
+    /// Sets the time for [`Self::check_deadline`]. It starts no timer.
+    pub fn set_deadline(&self, deadline: Option<clock::Instant>) {
+        *self.0.deadline.lock() = deadline;
+    }
+
+    /// Like [`Self::check`], but also reads the clock: a statement that computes without yielding can delay its own timer.
+    pub fn check_deadline(&self) -> Result<()> {
+        if self.0.deadline.lock().is_some_and(|deadline| clock::now() >= deadline) {
+            self.cancel(CancelReason::Timeout);
+        }
+        self.check()
     }
 
     /// Fails if the statement was cancelled.
     pub fn check(&self) -> Result<()> {
+        watchdog::safepoint();
         self.reason().map_or(Ok(()), |r| Err(r.error()))
     }
 
     /// Resolves when it is set. Waits without a deadline: it is only ever raced against the work.
     pub async fn cancelled(&self) -> CancelReason {
-        let mut receiver = self.0.subscribe();
+        let mut receiver = self.0.reason.subscribe();
         loop {
             if let Some(reason) = *receiver.borrow_and_update() {
                 return reason;

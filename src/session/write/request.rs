@@ -116,6 +116,9 @@ impl CommitRequest {
         if jobs.is_empty() && self.catalog_changes.is_empty() {
             return Ok(None);
         }
+        if !self.rows.is_empty() {
+            cancel.check_deadline()?;
+        }
         let mut memory = None;
         if !self.spilled.is_empty() || may_have_large_difference(&session.frontend, &self.catalog_changes) {
             memory = cancel.race(Box::pin(self.order_for_lookups(session))).await?;
@@ -148,6 +151,9 @@ impl CommitRequest {
         if result.as_ref().err().is_none_or(proves_rollback) {
             submission.request.locks = None;
         }
+        // An open gate is aborted.
+        let is_unknown = |error: &Error| error.kind() == ErrorKind::Cancelled && error.hint().is_none() && submission.gate.is_none();
+        let result = result.map_err(|error| if is_unknown(&error) { error.with_hint("The change may still be committed.") } else { error });
         result.map_err(|error| with_cause(session, &jobs, error))
     }
 }
