@@ -1,9 +1,10 @@
 //! Which calls may run long without reaching a [safepoint](eddyline_env::watchdog::safepoint).
 
+use crate::functions::sql_name;
 use crate::memory::value_bytes;
 use arrow::array::{ArrayRef, RecordBatch};
-use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{Column, LikeExpr, Literal};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use std::sync::Arc;
 
 /// Up to this size, a function that takes linear time stays well below the heartbeat timeout.
@@ -12,6 +13,10 @@ const LARGE_INPUT_BYTES: usize = 1 << 20;
 const LONG_PATTERN_BYTES: usize = 128;
 /// The same product for one search of a regular expression.
 pub(crate) const SLOW_REGEX_STEPS: usize = 1 << 20;
+/// The product of both sizes for `jsonb` containment, which compares all pairs of elements.
+pub(crate) const SLOW_CONTAINMENT_STEPS: usize = 1 << 26;
+/// Functions that commonly build a pattern, and whose result is about as long as their arguments.
+const PATTERN_BUILDERS: [&str; 7] = ["||", "concat", "lower", "upper", "btrim", "like_escape", "eddy_cast"];
 /// Each row's pattern may have to be compiled.
 const MANY_PATTERNS: usize = 1024;
 
@@ -42,7 +47,9 @@ fn may_be_costly(pattern: &dyn PhysicalExpr, batch: &RecordBatch) -> bool {
     if let Some(literal) = pattern.downcast_ref::<Literal>() {
         return literal.value().try_as_str().flatten().is_some_and(|text| text.len() > LONG_PATTERN_BYTES);
     }
-    // The length of a computed pattern is not known yet.
-    let Some(texts) = pattern.downcast_ref::<Column>().and_then(|column| batch.columns().get(column.index())) else { return true };
+    let Some(texts) = pattern.downcast_ref::<Column>().and_then(|column| batch.columns().get(column.index())) else {
+        let may_grow = pattern.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| !PATTERN_BUILDERS.contains(&sql_name(call.fun())));
+        return may_grow || pattern.children().into_iter().any(|part| may_be_costly(part.as_ref(), batch));
+    };
     texts.len() > MANY_PATTERNS || (0..texts.len()).any(|row| value_bytes(texts, row..row + 1) > LONG_PATTERN_BYTES)
 }

@@ -5,6 +5,7 @@
 
 use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::SchemaRef;
+use eddyline_env::watchdog;
 use eddyline_types::sql_types::sql_name;
 use eddyline_types::value_text::TextColumn;
 use serde_json::{Value, json};
@@ -31,6 +32,7 @@ impl<'a> JsonRows<'a> {
 
     /// `[1,"a",null]`
     pub fn write_array(&self, row: usize, out: &mut Vec<u8>) {
+        watchdog::safepoint();
         out.push(b'[');
         for (i, column) in self.columns.iter().enumerate() {
             if i > 0 {
@@ -43,6 +45,7 @@ impl<'a> JsonRows<'a> {
 
     /// `{"id":1,"name":"a"}`
     pub fn write_object(&self, row: usize, out: &mut Vec<u8>) {
+        watchdog::safepoint();
         out.push(b'{');
         for (i, column) in self.columns.iter().enumerate() {
             if i > 0 {

@@ -7,10 +7,14 @@ use crate::query::RelationName;
 use crate::rows::find;
 use actix_web::http::header::CONTENT_TYPE;
 use actix_web::{HttpRequest, HttpResponse, web};
+use eddyline_env::watchdog;
 use eddyline_protocol::RelationKind;
 use eddyline_session::{IdempotentRequest, column_defaults};
 use eddyline_types::{Error, SqlState};
 use serde_json::json;
+
+/// Decoding a larger body would hold up other sessions.
+const LARGE_BODY_BYTES: usize = 1 << 20;
 
 /// Takes a JSON object or an array of them, NDJSON, CSV with a header, or an Arrow stream, by `Content-Type`.
 #[utoipa::path(post, path = "/v1/tables/{name}/rows", operation_id = "insertRows", summary = "Insert rows atomically and wait until they are durable", description = "", params(("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key within 24 hours succeeds without inserting again")),
@@ -36,8 +40,9 @@ pub(crate) async fn post(
     let name = RelationName::parse(&path);
     let done = app.work(async move {
         let _slot = slot;
+        let defaults = || column_defaults(&session.catalog(), &relation.schema_name, &relation.columns);
         let rows =
-            crate::body::decode(&kind, &body, &relation, &column_defaults(&session.catalog(), &relation.schema_name, &relation.columns))?;
+            watchdog::block_in_place_if(|| body.len() > LARGE_BODY_BYTES, || crate::body::decode(&kind, &body, &relation, &defaults()))?;
         let columns: Vec<String> = rows.schema().fields().iter().map(|f| f.name().clone()).collect();
         if rows.num_rows() == 0 {
             return Ok((json!({ "rows": 0 }), false));

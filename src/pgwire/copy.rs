@@ -4,6 +4,7 @@
 
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Field, Schema};
+use eddyline_env::watchdog;
 use eddyline_session::CopyOptions;
 use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::value_parse::parse_column;
@@ -334,6 +335,7 @@ impl<'a> CopyLineWriter<'a> {
 
     /// One row; `arrays` and `columns` belong together.
     pub fn row(&mut self, arrays: &[ArrayRef], columns: &[TextColumn<'_>], row: usize, out: &mut Vec<u8>) {
+        watchdog::safepoint();
         for (i, (array, column)) in arrays.iter().zip(columns).enumerate() {
             self.separator(i, out);
             if array.is_null(row) || matches!(column, TextColumn::Null) {

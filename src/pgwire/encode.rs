@@ -5,6 +5,7 @@
 use arrow::array::*;
 use arrow::compute::cast;
 use arrow::datatypes::*;
+use eddyline_env::watchdog;
 use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::network::{self, InetValue};
 use eddyline_types::numeric::NumberType;
@@ -93,6 +94,7 @@ impl<'a> ColumnEncoder<'a> {
 
     /// Appends length and value, or -1 for NULL.
     pub fn write(&self, row: usize, out: &mut Vec<u8>) -> Result<()> {
+        watchdog::safepoint();
         if self.array.is_null(row) || matches!(self.text, TextColumn::Null) {
             out.extend_from_slice(&(-1i32).to_be_bytes());
             return Ok(());

@@ -16,6 +16,8 @@ STATEMENTS = {
     "like": "SELECT repeat('a', 20000 * id) LIKE '%' || repeat('a_', 2000) || 'b%' FROM t WHERE id = 1",
     "one value": "INSERT INTO checked VALUES (repeat('x', 12000))",
     "returning": f"INSERT INTO plain SELECT 'xxxx' FROM generate_series(1, 3000) RETURNING {SLOW}",
+    "array containment": "SELECT array_fill(0, ARRAY[20000]) || id @> array_fill(id, ARRAY[20000]) FROM t WHERE id = 1",
+    "jsonb containment": "SELECT to_jsonb(array_fill(0, ARRAY[5000]) || id) @> to_jsonb(array_fill(id, ARRAY[5000])) FROM t WHERE id = 1",
     "large argument": "SELECT length(to_tsvector(repeat('running dogs ', 1000000 * id))) FROM t WHERE id = 1",
 }
 
@@ -43,3 +45,11 @@ def test_other_sessions_go_on(server, kind):
         assert [one.result() for one in running] == [None] * SESSIONS
     server.run("COMMIT")
     assert server.connection.execute("SELECT v FROM t").fetchone() == (1,)
+
+
+def test_a_write_that_computes_past_its_timeout_is_not_committed(server):
+    server.run("CREATE TABLE t (id int PRIMARY KEY, body text, v int)", "INSERT INTO t VALUES (1, repeat('x', 500), 0)")
+    with connect(server.url) as client:
+        client.execute("SET statement_timeout = 5")
+        assert {state(client, f"UPDATE t SET v = {SLOW} WHERE id = 1") for _ in range(10)} == {"57014"}
+    assert server.connection.execute("SELECT v FROM t FOR UPDATE").fetchone() == (0,)

@@ -12,6 +12,7 @@ use arrow::array::{
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{SortOptions, interleave};
 use arrow::datatypes::{DataType, Field, Int32Type};
+use eddyline_env::watchdog;
 use eddyline_types::{Error, Result, SqlState};
 use std::ops::Range;
 use std::sync::Arc;
@@ -235,7 +236,10 @@ fn compare(call: &KernelCall<'_>, part: usize, whole: usize, all: bool) -> Resul
     let same = comparator(&parts, &wholes)?;
     let each = |row: usize| {
         let (part, whole) = (range(call, part, row)?, range(call, whole, row)?);
-        let is_in = |at: usize| parts.is_valid(at) && whole.clone().any(|other| wholes.is_valid(other) && same(at, other).is_eq());
+        let is_in = |at: usize| {
+            watchdog::safepoint();
+            parts.is_valid(at) && whole.clone().any(|other| wholes.is_valid(other) && same(at, other).is_eq())
+        };
         Some(if all { part.clone().all(is_in) } else { part.clone().any(is_in) })
     };
     Ok(Arc::new((0..call.rows).map(each).collect::<BooleanArray>()))

@@ -1,6 +1,7 @@
 //! `ts_rank` and `ts_rank_cd`. Each step has the precision that PostgreSQL gives it, so that ranks and their ties are equal.
 
 use super::matching::QueryMatcher;
+use eddyline_env::watchdog;
 use eddyline_types::text_search::{Lexeme, LexemePosition, MAX_POSITION, QueryItem, QueryOperand, TsQuery, TsVector};
 use std::f64::consts::LN_2;
 
@@ -128,6 +129,7 @@ pub fn cover_density_rank(weights: &[f32; 4], document: TsVector<'_>, matcher: &
     occurrences.sort_unstable();
     let words = Vec::from_iter(occurrences.chunk_by(|a, b| (a.at, a.lexeme) == (b.at, b.lexeme)));
     let matches = |first: usize, last: usize| {
+        watchdog::safepoint();
         matcher.matches_occurrences(words[first..=last].iter().copied().flatten().map(|found| (found.item, found.at.position)))
     };
     let (mut rank, mut start) = (0.0, 0);

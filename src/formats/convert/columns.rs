@@ -9,6 +9,7 @@ use super::{Datum, DatumColumn, FieldMapping, FieldUse, RecordError};
 use crate::debezium::ToastPlaceholder;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
+use eddyline_env::watchdog;
 use eddyline_protocol::catalog::schema_of;
 use eddyline_protocol::connector::action;
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
@@ -114,6 +115,7 @@ impl RowBatchBuilder {
     /// Appends the row that `fill` sets, or nothing if it fails. Unset columns get their default.
     #[inline]
     pub fn append<E: From<RecordError>>(&mut self, fill: impl FnOnce(&mut RowBuilder<'_>) -> Result<(), E>) -> Result<(), E> {
+        watchdog::safepoint();
         let RowBatchBuilder { slots, names, has_paths, rows, sample, .. } = self;
         let mut row = RowBuilder {
             slots,

@@ -1,6 +1,7 @@
 //! Rows as CSV: double quotes, LF, and PostgreSQL's text. An empty unquoted field is NULL.
 
 use arrow::array::{Array, RecordBatch};
+use eddyline_env::watchdog;
 use eddyline_types::numeric::NumberType;
 use eddyline_types::value_text::TextColumn;
 
@@ -34,6 +35,7 @@ impl CsvWriter {
         let columns: Vec<TextColumn> = batch.columns().iter().map(|c| TextColumn::new(c.as_ref())).collect();
         let mut text = vec![];
         for row in 0..batch.num_rows() {
+            watchdog::safepoint();
             for (at, (column, array)) in columns.iter().zip(batch.columns()).enumerate() {
                 out.extend((at > 0).then_some(self.delimiter));
                 if array.is_valid(row) && !matches!(column, TextColumn::Null) {

@@ -10,6 +10,7 @@ use crate::reader::RelationReader;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, filter_record_batch, take, take_record_batch};
 use arrow::datatypes::SchemaRef;
+use eddyline_env::watchdog;
 use eddyline_expr::CompiledExpr;
 use eddyline_protocol::control::DmlKind;
 use eddyline_protocol::plan::Expr;
@@ -61,11 +62,19 @@ impl ConflictingRows {
     async fn of(point: &ReadPoint, spec: &KeySpec, rows: &RecordBatch) -> Result<Self> {
         let new = spec.values(rows)?;
         let stored = spec.find(point, &new.distinct(|_, _| true)?).await?;
-        let by_value = spec.values(&stored)?.bytes.iter().zip(0..).filter_map(|(value, row)| Some((value?.to_vec(), row))).collect();
+        let by_value = spec
+            .values(&stored)?
+            .bytes
+            .iter()
+            .inspect(|_| watchdog::safepoint())
+            .zip(0..)
+            .filter_map(|(value, row)| Some((value?.to_vec(), row)))
+            .collect();
         Ok(ConflictingRows { new, stored, by_value })
     }
 
     fn value(&self, row: usize) -> Option<&[u8]> {
+        watchdog::safepoint();
         self.new.bytes.is_valid(row).then(|| self.new.bytes.value(row))
     }
 

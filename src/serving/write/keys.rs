@@ -7,6 +7,7 @@ use crate::pin::ReadPoint;
 use crate::reader::RelationReader;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, filter_record_batch, take};
+use eddyline_env::watchdog;
 use eddyline_expr::CompiledExpr;
 use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::{KeyPart, RowExpr};
@@ -54,7 +55,12 @@ impl EncodedKeyValues {
     /// Each value once, without those that `is_wanted` rejects.
     pub fn distinct(&self, mut is_wanted: impl FnMut(usize, &[u8]) -> bool) -> Result<EncodedKeyValues> {
         let mut seen = HashSet::new();
-        let rows = self.bytes.iter().enumerate().filter(|(row, value)| value.is_some_and(|v| is_wanted(*row, v) && seen.insert(v)));
+        let rows = self
+            .bytes
+            .iter()
+            .inspect(|_| watchdog::safepoint())
+            .enumerate()
+            .filter(|(row, value)| value.is_some_and(|v| is_wanted(*row, v) && seen.insert(v)));
         let rows = UInt32Array::from_iter_values(rows.map(|(row, _)| row as u32));
         let columns = self.columns.iter().map(|column| take(column, &rows, None)).collect::<Result<_, _>>()?;
         Ok(EncodedKeyValues { columns, bytes: take(&self.bytes, &rows, None)?.as_binary().clone() })
@@ -80,7 +86,7 @@ impl EncodedKeyValues {
 
     /// The values that can match.
     pub fn set(&self) -> HashSet<&[u8]> {
-        self.bytes.iter().flatten().collect()
+        self.bytes.iter().flatten().inspect(|_| watchdog::safepoint()).collect()
     }
 }
 
@@ -117,6 +123,7 @@ impl KeySpec {
 
     /// The values of rows with all stored columns.
     pub fn values(&self, rows: &RecordBatch) -> Result<EncodedKeyValues> {
+        watchdog::safepoint();
         let passes = self.predicate.as_ref().map(|predicate| evaluate(predicate, rows)).transpose()?;
         let passes = passes.as_ref().map(|passes| passes.as_boolean());
         let part = |part: &KeyPart| match (part, passes) {
@@ -211,7 +218,9 @@ impl KeySpec {
             desc.key_codec()?.encode(&columns, wanted.bytes.len())
         };
         if let Some(whole) = self.prefix(self.table, table.desc()).filter(|prefix| prefix.len() == table.desc().key.len()) {
-            return Ok(Some(encode(table.desc(), &whole)?.iter().flatten().map(<[u8]>::to_vec).collect()));
+            return Ok(Some(
+                encode(table.desc(), &whole)?.iter().flatten().inspect(|_| watchdog::safepoint()).map(<[u8]>::to_vec).collect(),
+            ));
         }
         let catalog = point.catalog();
         let indexes =

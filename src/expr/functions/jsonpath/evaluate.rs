@@ -5,6 +5,7 @@ use super::syntax::{JsonPath, PathAccessor, PathExpr, PathPredicate};
 use crate::errors::is_data_error;
 use crate::functions::parse_times::TemplateValue;
 use crate::functions::regexes::is_match;
+use eddyline_env::watchdog;
 use eddyline_types::json::{self, Json, JsonKind, ObjectBuilder, order};
 use eddyline_types::numeric::{Numeric, Rounding};
 use eddyline_types::time_zone::Zone;
@@ -325,6 +326,7 @@ impl<'a> PathEvaluator<'a, '_> {
     }
 
     fn test(self, predicate: &PathPredicate) -> Result<Option<bool>> {
+        watchdog::safepoint();
         Ok(match predicate {
             PathPredicate::Logical(decisive, left, right) => match self.test(left)? {
                 left if left == Some(*decisive) => left,
