@@ -58,6 +58,19 @@ def test_a_new_writer_closes_its_predecessors_connections_to_redis_cluster(serve
     assert (stale.recv(100), other.recv(100)) == (b"", b"+PONG\r\n")
 
 
+def test_a_reopened_connection_to_redis_cluster_has_the_sinks_name(server):
+    cluster = RedisCluster()
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, n INT)", f"CREATE SINK s FROM t WITH (connector = 'redis', redis.url = '{cluster.nodes[0].url[:-2]}', primary_key = 'id') {TEMPLATE}")
+    server.run("INSERT INTO t VALUES (1, 1)")
+    server.expect("SELECT delivered FROM eddy_catalog.sinks", [("1",)])
+    name = next(iter(cluster.all("eddyline:*"))).split(":")[2]
+    for node in cluster.nodes:
+        node.call("CLIENT", "KILL", "TYPE", "normal")
+    server.run("UPDATE t SET n = 2")
+    until(lambda: cluster.all("row:*"), {"row:1": "2"})
+    assert [f" name={name} " in node.text("CLIENT", "LIST") for node in cluster.nodes] == [True, True]
+
+
 @pytest.mark.parametrize("node", [0, 1])
 def test_any_node_of_redis_cluster_loses_writes(server, node):
     cluster = RedisCluster()

@@ -1,5 +1,6 @@
 //! A connection to a Redis server or to a Redis Cluster.
 
+use super::fencing::{self, NamedConnection};
 use crate::options::{OptionReader, invalid, percent_decoded, url_list};
 use crate::tls::{TlsCertificates, host_of};
 use eddyline_env::clock;
@@ -8,7 +9,7 @@ use futures::{StreamExt, TryStreamExt};
 use redis::aio::MultiplexedConnection;
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
-use redis::cluster_routing::{MultipleNodeRoutingInfo, Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
+use redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
 use redis::{Cmd, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, Pipeline, RedisConnectionInfo, RedisResult, Value};
 use std::time::Duration;
 
@@ -80,7 +81,7 @@ impl RedisAddress {
         })
     }
 
-    async fn connect(&self, certificates: Option<redis::TlsCertificates>) -> RedisResult<RedisConnection> {
+    async fn connect(&self, name: &str, certificates: Option<redis::TlsCertificates>) -> RedisResult<RedisConnection> {
         if !self.is_list {
             let client = match certificates.clone() {
                 Some(certificates) => redis::Client::build_with_tls(self.nodes[0].clone(), certificates)?,
@@ -95,10 +96,11 @@ impl RedisAddress {
                 return Ok(RedisConnection::Server(connection));
             }
         }
-        let builder = ClusterClient::builder(self.nodes.clone()).connection_timeout(CONNECT_TIMEOUT).response_timeout(self.timeout);
+        let nodes = self.nodes.iter().map(|node| NamedConnection::settings(node, name));
+        let builder = ClusterClient::builder(nodes).connection_timeout(CONNECT_TIMEOUT).response_timeout(self.timeout);
         let builder = builder.retries(CLUSTER_RETRIES).min_retry_wait(50).max_retry_wait(1000).tcp_settings(tcp_settings());
         let builder = certificates.into_iter().fold(builder, |builder, certificates| builder.certs(certificates));
-        builder.build()?.get_async_connection().await.map(RedisConnection::Cluster)
+        builder.build()?.get_async_generic_connection().await.map(RedisConnection::Cluster)
     }
 }
 
@@ -112,27 +114,10 @@ fn text(reply: Value) -> Option<String> {
     redis::from_redis_value(reply).ok()
 }
 
-async fn replace_clients(mut connection: ClusterConnection, name: &str) -> RedisResult<()> {
-    let primaries = || RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
-    connection.route_command(command(&[b"CLIENT", b"SETNAME", name.as_bytes()]), primaries()).await?;
-    let lists = connection.route_command(command(&[b"CLIENT", b"LIST", b"TYPE", b"normal"]), primaries()).await?;
-    let lists: std::collections::BTreeMap<String, String> = redis::from_redis_value(lists)?;
-    let named = format!(" name={name} ");
-    for (node, list) in &lists {
-        let Some((host, Ok(port))) = node.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) else { continue };
-        for line in list.lines().filter(|line| line.contains(&named)) {
-            let Some((id, _)) = line.strip_prefix("id=").and_then(|rest| rest.split_once(' ')) else { continue };
-            let route = RoutingInfo::SingleNode(SingleNodeRoutingInfo::ByAddress { host: host.to_owned(), port });
-            connection.route_command(command(&[b"CLIENT", b"KILL", b"ID", id.as_bytes(), b"SKIPME", b"yes"]), route).await?;
-        }
-    }
-    Ok(())
-}
-
 #[derive(Clone)]
 enum RedisConnection {
     Server(MultiplexedConnection),
-    Cluster(ClusterConnection),
+    Cluster(ClusterConnection<NamedConnection>),
 }
 
 /// It must be dropped after an error.
@@ -142,24 +127,25 @@ pub(super) struct RedisClient {
 }
 
 impl RedisClient {
-    pub async fn connect(address: &RedisAddress) -> Result<Self> {
+    /// Connections to a cluster get the name.
+    pub async fn connect(address: &RedisAddress, name: &str) -> Result<Self> {
         eddyline_objects::install_tls();
         let client_tls =
             address.certificates.identity()?.map(|[client_cert, client_key]| redis::ClientTlsConfig { client_cert, client_key });
         let certificates = redis::TlsCertificates { client_tls, root_cert: address.certificates.root_certificates()? };
         let certificates = (address.certificates != TlsCertificates::default()).then_some(certificates);
-        Ok(RedisClient { connection: address.reply(address.connect(certificates)).await?, address: address.clone() })
+        Ok(RedisClient { connection: address.reply(address.connect(name, certificates)).await?, address: address.clone() })
     }
 
     pub fn is_cluster(&self) -> bool {
         matches!(self.connection, RedisConnection::Cluster(_))
     }
 
-    /// In a cluster, closes other connections with this name and takes it, so that their delayed commands cannot follow ours.
+    /// In a cluster, closes other connections with this name, so that their delayed commands cannot follow ours.
     /// Best effort: an ACL may deny `CLIENT`, and a node may be down.
     pub async fn fence(&self, name: &str) {
         let RedisConnection::Cluster(connection) = self.connection.clone() else { return };
-        let fenced = clock::timeout(CONNECT_TIMEOUT, replace_clients(connection, name)).await;
+        let fenced = clock::timeout(CONNECT_TIMEOUT, fencing::close_others(connection, name)).await;
         if !matches!(fenced, Some(Ok(()))) {
             tracing::debug!(name, ?fenced, "could not close earlier Redis connections");
         }

@@ -7,6 +7,7 @@
 //! It is stored in many slots, because each node may lose writes by itself. The lowest copy counts.
 
 mod client;
+mod fencing;
 mod layout;
 
 use crate::options::{OptionReader, invalid};
@@ -102,7 +103,7 @@ impl RedisWriter {
     /// Connects and authenticates. `name` is the sink's unique name.
     pub async fn open(spec: &ConnectorSpec, name: &str) -> Result<Self> {
         let spec = RedisSpec::parse(spec)?;
-        let client = RedisClient::connect(&spec.address).await?;
+        let client = RedisClient::connect(&spec.address, name).await?;
         let position_keys = match client.is_cluster() {
             true => (0..CLUSTER_POSITION_COPIES).map(|copy| format!("eddyline:sink:{name}:{copy}").into()).collect(),
             false => vec![format!("eddyline:sink:{name}").into()],
