@@ -33,7 +33,12 @@ pub(crate) async fn end_autocommit<T>(
     cancel: &CancelToken,
 ) -> Result<(T, Option<Epoch>)> {
     if !is_own {
-        return result.map(|value| (value, None));
+        let value = result?;
+        // COMMIT has its own deadline. Outside a transaction the write is already committed.
+        if session.transaction.is_open() {
+            cancel.check_deadline()?;
+        }
+        return Ok((value, None));
     }
     let result = result.inspect_err(|_| session.transaction.fail());
     let ended = Box::pin(end_block(session, cancel)).await;
