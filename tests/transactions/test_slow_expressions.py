@@ -18,12 +18,16 @@ STATEMENTS = {
     "returning": f"INSERT INTO plain SELECT 'xxxx' FROM generate_series(1, 3000) RETURNING {SLOW}",
     "array containment": "SELECT array_fill(0, ARRAY[20000]) || id @> array_fill(id, ARRAY[20000]) FROM t WHERE id = 1",
     "jsonb containment": "SELECT to_jsonb(array_fill(0, ARRAY[5000]) || id) @> to_jsonb(array_fill(id, ARRAY[5000])) FROM t WHERE id = 1",
+    "translate": "SELECT translate(repeat('x', 100000 * id), repeat('y', 8000) || 'x', '') FROM t WHERE id = 1",
+    "trim": "SELECT btrim(repeat('x', 900000 * id), repeat('y', 20000) || 'x') FROM t WHERE id = 1",
+    "jsonb keys": "SELECT to_jsonb(array_fill('a'::text, ARRAY[5000 * id])) ?| array_fill('b'::text, ARRAY[10000]) FROM t WHERE id = 1",
+    "like any": "SELECT repeat('x', 100000 * id) LIKE ANY (array_fill('%x_x_x_x_x_b%'::text, ARRAY[2000])) FROM t WHERE id = 1",
     "large argument": "SELECT length(to_tsvector(repeat('running dogs ', 1000000 * id))) FROM t WHERE id = 1",
 }
 
 
 @pytest.mark.parametrize(
-    "kind", [kind if kind in ("check", "like") else pytest.param(kind, marks=pytest.mark.nightly) for kind in STATEMENTS]
+    "kind", [kind if kind in ("check", "like", "translate") else pytest.param(kind, marks=pytest.mark.nightly) for kind in STATEMENTS]
 )
 def test_other_sessions_go_on(server, kind):
     server.run(
@@ -53,3 +57,14 @@ def test_a_write_that_computes_past_its_timeout_is_not_committed(server):
         client.execute("SET statement_timeout = 5")
         assert {state(client, f"UPDATE t SET v = {SLOW} WHERE id = 1") for _ in range(10)} == {"57014"}
     assert server.connection.execute("SELECT v FROM t FOR UPDATE").fetchone() == (0,)
+
+
+@pytest.mark.parametrize("query", ["BEGIN; {}", "{}; SELECT 1"], ids=["explicit", "implicit"])
+def test_a_write_that_computes_past_its_timeout_fails_its_transaction(server, query):
+    server.run(f"CREATE TABLE checked (body text CHECK ({SLOW} > 0))")
+    with connect(server.url) as client:
+        client.execute("SET statement_timeout = 100")
+        for _ in range(3):
+            assert state(client, query.format("INSERT INTO checked VALUES (repeat('x', 12000))")) == "57014"
+            client.execute("COMMIT")
+    assert server.connection.execute("SELECT 1 FROM checked FOR UPDATE").fetchall() == []

@@ -5,7 +5,6 @@ use super::kernel::{Bool, Bytea, Emit, Int4, Jsonb, JsonbList, KernelCall, Kerne
 use super::types::ArgType;
 use super::{Overload, ResultType};
 use arrow::array::{Array, ArrayRef, AsArray, LargeBinaryBuilder};
-use eddyline_env::watchdog;
 use eddyline_types::json::build::{boolean, number, string};
 use eddyline_types::json::{self, ArrayBuilder, Json, ObjectBuilder, print};
 use eddyline_types::value_text::TextColumn;
@@ -244,13 +243,6 @@ fn object_of_pairs(list: &ArrayRef) -> Result<Vec<u8>> {
     object_of(&keys, texts.iter().skip(1).step_by(2).map(|t| t.map(str::to_owned)))
 }
 
-fn contains(json: Json<'_>, part: Json<'_>) -> bool {
-    watchdog::block_in_place_if(
-        || json.0.len().saturating_mul(part.0.len()) > crate::blocking::SLOW_CONTAINMENT_STEPS,
-        || json.contains(part),
-    )
-}
-
 pub(super) fn all() -> Vec<Overload> {
     let mut all = functions! {
         "->"(json: Jsonb, key: Text) -> Jsonb { json.get(key) }
@@ -259,8 +251,8 @@ pub(super) fn all() -> Vec<Overload> {
         "->>"(json: Jsonb, at: Int4) -> Text { element(json, at).and_then(to_text) }
         "#>"(json: Jsonb, path: TextList) -> Jsonb { at_path(json, &path) }
         "#>>"(json: Jsonb, path: TextList) -> Text { at_path(json, &path).and_then(to_text) }
-        "@>"(json: Jsonb, part: Jsonb) -> Bool { contains(json, part) }
-        "<@"(part: Jsonb, json: Jsonb) -> Bool { contains(json, part) }
+        "@>"(json: Jsonb, part: Jsonb) -> Bool { json.contains(part) }
+        "<@"(part: Jsonb, json: Jsonb) -> Bool { json.contains(part) }
         "?"(json: Jsonb, key: Text) -> Bool { has(json, key) }
         "?|"(json: Jsonb, keys: TextList) -> Bool { strings(&keys).flatten().any(|key| has(json, key)) }
         "?&"(json: Jsonb, keys: TextList) -> Bool { strings(&keys).flatten().all(|key| has(json, key)) }

@@ -352,7 +352,7 @@ impl OverloadedFunction {
         let (choice, args) = self.arguments(args)?;
         let call = KernelCall { args, rows, result: &choice.result };
         let run = || memory::within(memory::allowance(rows), || (choice.overload.kernel)(&call));
-        let array = watchdog::block_in_place_if(|| blocking::is_large(&call.args), run)?;
+        let array = watchdog::block_in_place_if(|| blocking::is_costly_call(&call.args, rows), run)?;
         memory::check()?;
         debug_assert_eq!(array.len(), rows, "{}", self.name);
         if array.data_type() == &choice.result { Ok(array) } else { crate::assignment::strict(&array, &choice.result) }
