@@ -10,7 +10,7 @@ use crate::session::{StatementSignature, WireSession};
 use crate::wire::{Disconnect, PortalRows};
 use crate::{array_dimensions, parameters};
 use arrow::array::ArrayRef;
-use eddyline_session::{CommandTag, MemoryCharge, StatementOutcome, TransactionStatus};
+use eddyline_session::{CommandTag, MemoryCharge, StatementOutcome, SuspendedStatement, TransactionStatus};
 use eddyline_types::identifier::quote_ident;
 use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, Result, SqlState, sql_types};
@@ -40,7 +40,8 @@ struct Portal<C: WireSession> {
 
 enum PortalState {
     Bound(Vec<ArrayRef>),
-    Running(CommandTag, PortalRows),
+    /// Between two Executes, it also holds its suspended statement.
+    Running(CommandTag, PortalRows, Option<SuspendedStatement>),
     /// A COPY that has completed.
     Copied,
     /// FETCH or MOVE has named it: its rows are a cursor of the session.
@@ -226,7 +227,10 @@ impl<C: WireSession> WireConnection<'_, C> {
                 Ok(()) => PortalState::Cursor,
                 Err(e) => return Ok(Err(e)),
             },
-            PortalState::Running(tag, mut rows) => {
+            PortalState::Running(tag, mut rows, suspended) => {
+                if let Some(statement) = suspended {
+                    self.client.resume(statement);
+                }
                 rows.sent = 0;
                 let formats = std::mem::take(&mut portal.formats);
                 let format = |i: usize| -> WireFormat { format_of(&formats, i) };
@@ -240,7 +244,7 @@ impl<C: WireSession> WireConnection<'_, C> {
                     PortalState::Done(tag)
                 } else {
                     self.wire.replies.bare(b's');
-                    PortalState::Running(tag, rows)
+                    PortalState::Running(tag, rows, Some(self.client.suspend()))
                 }
             }
             PortalState::Copied => PortalState::Done(CommandTag::Plain("COPY".into())),
@@ -294,11 +298,13 @@ impl<C: WireSession> WireConnection<'_, C> {
                 Ok(state) => state,
                 Err(e) => return Ok(Err(e)),
             };
+            // FETCH has its own timeout and cancel token.
+            self.client.suspend();
         }
         let schema = portal.statement.prepared.as_ref().and_then(|prepared| prepared.result());
         if let Some(schema) = schema.filter(|_| !matches!(portal.state, PortalState::Cursor)) {
             let rows = match std::mem::replace(&mut portal.state, PortalState::Cursor) {
-                PortalState::Running(_, rows) => futures::stream::iter(rows.rest.map(Ok)).chain(rows.stream).boxed(),
+                PortalState::Running(_, rows, _) => futures::stream::iter(rows.rest.map(Ok)).chain(rows.stream).boxed(),
                 _ => futures::stream::empty().boxed(),
             };
             self.client.adopt_cursor(&name, schema, rows);
@@ -327,6 +333,6 @@ impl<C: WireSession> WireConnection<'_, C> {
         {
             return Ok(Err(Error::unsupported("cached plan must not change result type")));
         }
-        Ok(Ok(PortalState::Running(tag, PortalRows::new(rows))))
+        Ok(Ok(PortalState::Running(tag, PortalRows::new(rows), None)))
     }
 }

@@ -7,7 +7,7 @@ use eddyline_session::scram::ScramExchange;
 use eddyline_session::tls::ServerTls;
 use eddyline_session::{
     CancelKey, ClientMemoryAccount, ClientMemoryBudget, ClientProtocol, CopyIn, Frontend, LoginPermit, PreparedStatement, RowStream,
-    Session, SessionInbox, SessionOptions, SessionStatement, StatementOutcome, TimeLimit, TransactionStatus,
+    Session, SessionInbox, SessionOptions, SessionStatement, StatementOutcome, SuspendedStatement, TimeLimit, TransactionStatus,
 };
 use eddyline_types::{Error, Result, SqlState};
 use std::future::Future;
@@ -93,6 +93,12 @@ pub trait WireSession: Send + 'static {
     fn cached_statement(&mut self, _sql: &str, _hints: &[Option<DataType>]) -> Option<Arc<Self::Prepared>> {
         None
     }
+    /// Suspends the statement whose rows were being sent.
+    fn suspend(&self) -> SuspendedStatement {
+        SuspendedStatement::default()
+    }
+    /// Resumes it before more of its rows are sent.
+    fn resume(&self, _statement: SuspendedStatement) {}
     /// Columns of a cursor that DECLARE opened.
     fn cursor_schema(&self, name: &str) -> Option<SchemaRef>;
     /// The cursor that a statement names.
@@ -228,6 +234,14 @@ impl WireSession for Session {
 
     fn cached_statement(&mut self, sql: &str, hints: &[Option<DataType>]) -> Option<Arc<PreparedStatement>> {
         Session::cached_statement(self, sql, hints)
+    }
+
+    fn suspend(&self) -> SuspendedStatement {
+        Session::suspend(self)
+    }
+
+    fn resume(&self, statement: SuspendedStatement) {
+        Session::resume(self, statement);
     }
 
     fn cursor_schema(&self, name: &str) -> Option<SchemaRef> {

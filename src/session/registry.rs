@@ -1,5 +1,6 @@
 //! The registry of open sessions: IDs, cancel keys and current activity.
 
+use crate::deadline::StatementDeadline;
 use crate::frontend::{SessionInfo, SessionOptions};
 use crate::session::{CancelKey, TransactionStatus};
 use eddyline_env::{clock, random};
@@ -8,8 +9,8 @@ use eddyline_serving::{CancelReason, CancelToken};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
 /// Bytes of a statement that are kept for `eddy_catalog.sessions`.
@@ -114,10 +115,30 @@ impl SessionInbox {
 struct SessionActivity {
     cancel: CancelToken,
     running: bool,
+    /// Alive while a statement's rows are being read.
+    streaming: Weak<Mutex<StatementDeadline>>,
     status: TransactionStatus,
     /// Not yet redacted.
     statement: String,
     application: String,
+}
+
+impl SessionActivity {
+    /// A shutdown outlives the statement; a cancel request that came too late does not hit the next one.
+    fn replace_cancel(&mut self, next: CancelToken) -> CancelToken {
+        if self.cancel.reason() == Some(CancelReason::Shutdown) {
+            next.cancel(CancelReason::Shutdown);
+        }
+        std::mem::replace(&mut self.cancel, next)
+    }
+}
+
+/// The statement of a suspended portal. Other statements may run before it resumes.
+#[derive(Default)]
+pub struct SuspendedStatement {
+    cancel: CancelToken,
+    streaming: Weak<Mutex<StatementDeadline>>,
+    text: String,
 }
 
 impl SessionRegistry {
@@ -150,6 +171,7 @@ impl SessionRegistry {
         let activity = SessionActivity {
             cancel: CancelToken::default(),
             running: false,
+            streaming: Weak::new(),
             status: TransactionStatus::Idle,
             statement: String::new(),
             application: String::new(),
@@ -239,14 +261,42 @@ impl SessionEntry {
     /// Records the start of a statement and returns its cancel token.
     pub fn start(&self, statement: &str) -> CancelToken {
         let mut activity = self.activity.lock();
-        // A shutdown outlives the statement; a cancel request that came too late does not hit the next one.
-        if activity.cancel.reason() != Some(CancelReason::Shutdown) {
-            activity.cancel = CancelToken::default();
-        }
+        activity.replace_cancel(CancelToken::default());
         activity.running = true;
         activity.statement.clear();
         activity.statement.push_str(&statement[..statement.floor_char_boundary(2 * MAX_STATEMENT_BYTES)]);
         activity.cancel.clone()
+    }
+
+    /// Keeps the session active, and the statement's timeout running, until the guard is dropped or the statement is suspended.
+    pub(crate) fn start_streaming(&self, deadline: StatementDeadline) -> Arc<Mutex<StatementDeadline>> {
+        let guard = Arc::new(Mutex::new(deadline));
+        self.activity.lock().streaming = Arc::downgrade(&guard);
+        guard
+    }
+
+    pub(crate) fn suspend(&self) -> SuspendedStatement {
+        let mut activity = self.activity.lock();
+        let streaming = std::mem::take(&mut activity.streaming);
+        if let Some(deadline) = streaming.upgrade() {
+            *deadline.lock() = StatementDeadline::default();
+        }
+        SuspendedStatement { cancel: activity.replace_cancel(CancelToken::default()), streaming, text: activity.statement.clone() }
+    }
+
+    pub(crate) fn resume(&self, statement: SuspendedStatement, timeout_ms: u64) {
+        if let Some(deadline) = statement.streaming.upgrade() {
+            *deadline.lock() = StatementDeadline::start(timeout_ms, &statement.cancel);
+        }
+        let mut activity = self.activity.lock();
+        activity.replace_cancel(statement.cancel);
+        activity.streaming = statement.streaming;
+        activity.statement = statement.text;
+    }
+
+    /// Publishes the transaction's status.
+    pub(crate) fn set_status(&self, status: TransactionStatus) {
+        self.activity.lock().status = status;
     }
 
     /// Publishes `application_name`.
@@ -254,7 +304,7 @@ impl SessionEntry {
         variables.get("application_name").unwrap_or_default().clone_into(&mut self.activity.lock().application);
     }
 
-    /// The statement has ended.
+    /// The statement has ended, except for rows that are still being read.
     pub fn finish(&self, status: TransactionStatus) {
         let mut activity = self.activity.lock();
         activity.running = false;
@@ -272,7 +322,7 @@ impl SessionEntry {
             peer: self.options.peer.clone(),
             started_ms: self.started_ms,
             application: activity.application.clone(),
-            state: match (activity.running, activity.status) {
+            state: match (activity.running || activity.streaming.strong_count() > 0, activity.status) {
                 (true, _) => "active",
                 (false, TransactionStatus::Idle) => "idle",
                 (false, TransactionStatus::Open) => "idle in transaction",

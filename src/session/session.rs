@@ -6,12 +6,13 @@
 
 use crate::budget::{ClientMemoryAccount, MemoryCharge};
 use crate::control::SessionControl;
+use crate::deadline::StatementDeadline;
 use crate::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
 use crate::outcome::{Notice, StatementOutcome};
 use crate::panic_guard::contained_future;
 use crate::plan_cache::PlanCache;
 use crate::prepared::NamedStatement;
-use crate::registry::{SessionEntry, SessionInbox};
+use crate::registry::{SessionEntry, SessionInbox, SuspendedStatement};
 use crate::run::cursor::QueryCursor;
 use crate::run::idempotency::{self, IdempotentInsert, IdempotentRequest};
 use crate::run::lookup::KeyLookupRows;
@@ -29,7 +30,7 @@ use eddyline_protocol::frontier::Frontier;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_serving::system::SettingChanges;
-use eddyline_serving::{CancelReason, CancelToken, ClusterView, SessionSequences};
+use eddyline_serving::{ClusterView, SessionSequences};
 use eddyline_sql::statement::ParsedStatement;
 use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::text_style::{self, TextStyle};
@@ -253,6 +254,7 @@ impl Session {
     /// A result that was being read failed: a transaction block is aborted.
     pub fn statement_failed(&self) {
         self.transaction.fail();
+        self.entry.set_status(self.transaction.status());
     }
 
     /// The idle timeout that applies now, if any. An idle client can hold locks and pin old row versions.
@@ -392,6 +394,8 @@ impl Session {
             if let Err(error) = &outcome {
                 self.failed(error);
             }
+            let has_rows = outcome.as_ref().is_ok_and(|outcome| outcome.schema.is_some());
+            let streaming = has_rows.then(|| self.entry.start_streaming(deadline));
             self.entry.finish(self.transaction.status());
             if matches!(prepared.kind(), "create" | "drop" | "store") {
                 self.frontend.audit().statement(self.entry.options(), prepared.statement.text(), outcome.as_ref().err());
@@ -402,8 +406,18 @@ impl Session {
             }
             let outcome = self.for_client(outcome?.with_notices(notices)).contained(self.protocol());
             let call = self.frontend.statements().call(self.user(), self.database(), prepared.shape(), timer.start);
-            Ok(outcome.guarded_by((timer, deadline), call))
+            Ok(outcome.guarded_by((timer, streaming), call))
         })
+    }
+
+    /// Suspends the statement whose rows were being read. The session is idle, and neither a cancel request nor the timeout affects it.
+    pub fn suspend(&self) -> SuspendedStatement {
+        self.entry.suspend()
+    }
+
+    /// Makes a suspended statement the running one again, with a full `statement_timeout`.
+    pub fn resume(&self, statement: SuspendedStatement) {
+        self.entry.resume(statement, self.variables.millis("statement_timeout"));
     }
 
     /// Begins the implicit transaction of a multi-statement query, or of the messages up to a Sync.
@@ -528,32 +542,5 @@ pub(crate) struct StatementTimer {
 impl Drop for StatementTimer {
     fn drop(&mut self) {
         self.histogram.record(self.start.elapsed().as_secs_f64());
-    }
-}
-
-/// Cancels a statement that runs too long, its rows included.
-pub(crate) struct StatementDeadline(Option<(eddyline_env::spawn::JoinHandle<()>, CancelToken)>);
-
-impl StatementDeadline {
-    fn start(millis: u64, cancel: &CancelToken) -> Self {
-        if millis == 0 {
-            return StatementDeadline(None);
-        }
-        let (started, limit, token) = (clock::now(), Duration::from_millis(millis), cancel.clone());
-        cancel.set_deadline(started.checked_add(limit));
-        let timer = eddyline_env::spawn::task("statement deadline", async move {
-            clock::sleep(limit.saturating_sub(started.elapsed())).await;
-            token.cancel(CancelReason::Timeout);
-        });
-        StatementDeadline(Some((timer, cancel.clone())))
-    }
-}
-
-impl Drop for StatementDeadline {
-    fn drop(&mut self) {
-        if let Some((timer, cancel)) = &self.0 {
-            timer.abort();
-            cancel.set_deadline(None);
-        }
     }
 }
