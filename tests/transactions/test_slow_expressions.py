@@ -11,6 +11,8 @@ pytestmark = pytest.mark.cluster_sample
 # More than the shared runtime has workers.
 SESSIONS = 3
 SLOW = r"length(regexp_replace(repeat(body, 300), '(x)', '\1y', 'g'))"
+# A much larger value would leave the lookup's direct path.
+LARGE_CALLS = ", ".join(f"length(to_tsvector(repeat('running dogs ', {200000 + n} * id)))" for n in range(5))
 STATEMENTS = {
     "check": "INSERT INTO checked SELECT 'xxxx' FROM generate_series(1, 3000)",
     "like": "SELECT repeat('a', 20000 * id) LIKE '%' || repeat('a_', 2000) || 'b%' FROM t WHERE id = 1",
@@ -23,6 +25,7 @@ STATEMENTS = {
     "jsonb keys": "SELECT to_jsonb(array_fill('a'::text, ARRAY[5000 * id])) ?| array_fill('b'::text, ARRAY[10000]) FROM t WHERE id = 1",
     "like any": "SELECT repeat('x', 100000 * id) LIKE ANY (array_fill('%x_x_x_x_x_b%'::text, ARRAY[2000])) FROM t WHERE id = 1",
     "large argument": "SELECT length(to_tsvector(repeat('running dogs ', 1000000 * id))) FROM t WHERE id = 1",
+    "large arguments in a lookup": f"SELECT {LARGE_CALLS} FROM t WHERE id = 1",
 }
 
 
