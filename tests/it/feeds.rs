@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio_postgres::NoTls;
 
 pub(crate) struct SseClient {
     socket: BufReader<TcpStream>,
@@ -265,7 +266,9 @@ async fn subscription_cursors_resume_at_their_position() {
 async fn subscribe_gives_rows_as_they_are_committed() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
-    let (client, reader) = (server.connect().await, server.connect().await);
+    let client = server.connect().await;
+    let (reader, connection) = tokio_postgres::connect(&format!("postgres://root@{}/dev", server.pg), NoTls).await.expect("connects");
+    let connection = tokio::spawn(connection);
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY); INSERT INTO t VALUES (1)").await;
     let copied = tokio::spawn(async move {
         use futures::StreamExt;
@@ -286,8 +289,11 @@ async fn subscribe_gives_rows_as_they_are_committed() {
     let epoch = value(&client, "SELECT max(durable_epoch) FROM eddy_catalog.freshness").await;
     let until_now = rows(&client, &format!("SUBSCRIBE t UP TO {epoch}")).await;
     assert_eq!(until_now.len(), 2, "it ends by itself");
-    // The dropped connection is unsubscribed.
-    until(&client, "SELECT count(*) FROM eddy_catalog.sessions WHERE state = 'active'", |rows| rows[0][0] == "1").await;
+    // The driver keeps its socket open while a COPY is unfinished. Closing it ends the subscription.
+    let active = "SELECT count(*) FROM eddy_catalog.sessions WHERE state = 'active'";
+    assert_eq!(value(&client, active).await, "2");
+    connection.abort();
+    until(&client, active, |rows| rows[0][0] == "1").await;
 }
 
 #[tokio::test]
