@@ -128,3 +128,9 @@ def mariadb(mariadb_server):
 @pytest.fixture(params=["postgres", "mysql", pytest.param("mariadb", marks=pytest.mark.nightly)])
 def database(request):
     return request.getfixturevalue(request.param)
+
+
+@pytest.fixture(params=["server", "postgres"])
+def either(request):
+    """Eddyline, and PostgreSQL to confirm the expected values."""
+    return request.getfixturevalue(request.param)

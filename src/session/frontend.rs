@@ -21,7 +21,7 @@ use eddyline_protocol::control::{DmlSink, StatsByJob};
 use eddyline_protocol::{Catalog, Frontiers};
 use eddyline_serving::health::HealthMonitor;
 use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
-use eddyline_serving::system::{AuditRow, SessionRow, StatementStatistics, SystemState};
+use eddyline_serving::system::{ActivityTimes, AuditRow, SessionRow, StatementStatistics, SystemState};
 use eddyline_serving::{CancelReason, ClusterView, LockGuard, ServingConfig, ServingEngine};
 use eddyline_store::Store;
 use eddyline_types::{JobId, NodeId, ObjectId, Result};
@@ -137,6 +137,8 @@ pub struct SessionInfo {
     pub peer: String,
     /// Milliseconds since the Unix epoch.
     pub started_ms: u64,
+    /// When its transaction, statement and state began.
+    pub times: ActivityTimes,
     /// Its `application_name`.
     pub application: String,
     /// `idle`, `active`, `idle in transaction`, `idle in transaction (aborted)`.
@@ -541,6 +543,7 @@ impl SystemState for FrontendSystemState {
             database: s.database,
             peer: s.peer,
             started_ms: s.started_ms,
+            times: s.times,
             application: s.application,
             state: s.state.to_owned(),
             statement: s.statement,

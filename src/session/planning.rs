@@ -1,11 +1,13 @@
 //! Parses and binds a session's statements, within its memory budget.
 
 use crate::budget;
+use crate::deadline::StatementDeadline;
 use crate::panic_guard::contained;
 use crate::prepared::{BindEnvironment, PreparedStatement};
 use crate::session::{Session, SessionStatement};
 use arrow::datatypes::DataType;
 use eddyline_env::spawn;
+use eddyline_serving::{CancelReason, CancelToken};
 use eddyline_types::{Result, SqlState};
 use std::sync::Arc;
 
@@ -19,7 +21,14 @@ impl Session {
     /// Splits a text into statements. A syntax error (42601, with the position in `sql`) refuses the whole text. Empty statements
     /// between semicolons are left out; a text without any statement gives none. An error inside a transaction block fails the block.
     pub fn parse(&self, sql: &str) -> Result<Vec<SessionStatement>> {
-        self.parse_quietly(sql).inspect_err(|error| self.failed(error))
+        self.parse_quietly(sql).inspect_err(|error| {
+            self.failed(error);
+            // A running statement may parse texts of its own.
+            if !self.entry.is_running() {
+                self.entry.start(&eddyline_sql::unparsed_without_secrets(sql), &self.transaction);
+                self.entry.finish(&self.transaction);
+            }
+        })
     }
 
     /// The same without any effect on the session.
@@ -49,6 +58,20 @@ impl Session {
     /// Binds a statement: types of its parameters and of its result. `hints`: types that the client declared for `$1`, `$2`, ... (`None`: not told).
     /// An error inside a transaction block fails the block.
     pub async fn prepare(&mut self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<Arc<PreparedStatement>> {
+        let cancel = self.entry.start(statement.text(), &self.transaction);
+        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+        let prepared = self.plan(statement, hints, &cancel).await;
+        self.entry.finish(&self.transaction);
+        prepared
+    }
+
+    /// [`Session::prepare`] as part of the running statement.
+    pub(crate) async fn plan(
+        &mut self,
+        statement: &SessionStatement,
+        hints: &[Option<DataType>],
+        cancel: &CancelToken,
+    ) -> Result<Arc<PreparedStatement>> {
         self.files.fresh = Some(0);
         let mut prepared = self.bind(statement, hints);
         // Another frontend may have made it a moment ago.
@@ -58,7 +81,7 @@ impl Session {
             prepared = self.bind(statement, hints);
         }
         while let Some(files) = self.files.take_missed() {
-            prepared = Box::pin(self.sample_files(files)).await.and_then(|()| self.bind(statement, hints));
+            prepared = cancel.race(self.sample_files(files)).await.and_then(|()| self.bind(statement, hints));
         }
         self.files.fresh = None;
         if let Some(first) = prepared.as_ref().ok().filter(|first| !first.unsampled.is_empty()) {
@@ -67,6 +90,10 @@ impl Session {
         }
         if !prepared.as_ref().is_ok_and(PreparedStatement::ends_failure) {
             self.transaction.check_alive()?;
+            // Execution has its own token and timeout. A plan that is ready is kept, even if sampling has outlasted the timeout.
+            if cancel.reason() == Some(CancelReason::User) {
+                prepared = Err(CancelReason::User.error());
+            }
         }
         if let Err(e) = &prepared {
             self.failed(e);

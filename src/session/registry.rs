@@ -3,13 +3,16 @@
 use crate::deadline::StatementDeadline;
 use crate::frontend::{SessionInfo, SessionOptions};
 use crate::session::{CancelKey, TransactionStatus};
+use crate::transaction::SessionTransaction;
+use eddyline_env::clock::StatementTime;
 use eddyline_env::{clock, random};
 use eddyline_protocol::catalog::Notification;
+use eddyline_serving::system::ActivityTimes;
 use eddyline_serving::{CancelReason, CancelToken};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
@@ -46,6 +49,8 @@ pub struct SessionEntry {
     options: SessionOptions,
     started_ms: u64,
     activity: Mutex<SessionActivity>,
+    /// Outside `activity`, because a `StreamingGuard` may be dropped while that is locked.
+    state_change_micros: AtomicU64,
     inbox: Arc<SessionInbox>,
 }
 
@@ -116,8 +121,11 @@ struct SessionActivity {
     cancel: CancelToken,
     running: bool,
     /// Alive while a statement's rows are being read.
-    streaming: Weak<Mutex<StatementDeadline>>,
+    streaming: Weak<StreamingGuard>,
     status: TransactionStatus,
+    /// Set while a transaction is open, even an implicit one.
+    transaction_start_micros: Option<u64>,
+    statement_start_micros: Option<u64>,
     /// Not yet redacted.
     statement: String,
     application: String,
@@ -131,13 +139,37 @@ impl SessionActivity {
         }
         std::mem::replace(&mut self.cancel, next)
     }
+
+    /// As in PostgreSQL, a pipeline is active until its Sync.
+    fn is_active(&self) -> bool {
+        let is_in_implicit_transaction = self.status == TransactionStatus::Idle && self.transaction_start_micros.is_some();
+        self.running || self.streaming.strong_count() > 0 || is_in_implicit_transaction
+    }
+
+    fn activate(&mut self) -> CancelToken {
+        self.replace_cancel(CancelToken::default());
+        self.running = true;
+        self.cancel.clone()
+    }
+}
+
+/// Held while a statement's rows are being read.
+pub(crate) struct StreamingGuard {
+    deadline: Mutex<StatementDeadline>,
+    entry: Arc<SessionEntry>,
+}
+
+impl Drop for StreamingGuard {
+    fn drop(&mut self) {
+        self.entry.record_state_change();
+    }
 }
 
 /// The statement of a suspended portal. Other statements may run before it resumes.
 #[derive(Default)]
 pub struct SuspendedStatement {
     cancel: CancelToken,
-    streaming: Weak<Mutex<StatementDeadline>>,
+    streaming: Weak<StreamingGuard>,
     text: String,
 }
 
@@ -173,6 +205,8 @@ impl SessionRegistry {
             running: false,
             streaming: Weak::new(),
             status: TransactionStatus::Idle,
+            transaction_start_micros: None,
+            statement_start_micros: None,
             statement: String::new(),
             application: String::new(),
         };
@@ -182,6 +216,7 @@ impl SessionRegistry {
             options,
             started_ms: clock::unix_millis(),
             activity: Mutex::new(activity),
+            state_change_micros: clock::unix_micros().into(),
             inbox: Arc::default(),
         });
         sessions.by_id.insert(id, entry.clone());
@@ -259,18 +294,33 @@ impl SessionEntry {
     }
 
     /// Records the start of a statement and returns its cancel token.
-    pub fn start(&self, statement: &str) -> CancelToken {
+    pub(crate) fn start(&self, statement: &str, transaction: &SessionTransaction) -> CancelToken {
+        self.start_at(statement, transaction.statement_time())
+    }
+
+    /// The same for a statement whose times are already fixed.
+    pub(crate) fn start_at(&self, statement: &str, time: StatementTime) -> CancelToken {
         let mut activity = self.activity.lock();
-        activity.replace_cancel(CancelToken::default());
-        activity.running = true;
+        activity.transaction_start_micros = Some(time.transaction);
+        activity.statement_start_micros = Some(time.statement);
         activity.statement.clear();
         activity.statement.push_str(&statement[..statement.floor_char_boundary(2 * MAX_STATEMENT_BYTES)]);
-        activity.cancel.clone()
+        activity.activate()
+    }
+
+    /// Starts a later phase of the last statement: its implicit commit, or the input of COPY.
+    pub(crate) fn continue_statement(&self) -> CancelToken {
+        self.activity.lock().activate()
+    }
+
+    /// Whether a statement is between `start` and `finish`.
+    pub(crate) fn is_running(&self) -> bool {
+        self.activity.lock().running
     }
 
     /// Keeps the session active, and the statement's timeout running, until the guard is dropped or the statement is suspended.
-    pub(crate) fn start_streaming(&self, deadline: StatementDeadline) -> Arc<Mutex<StatementDeadline>> {
-        let guard = Arc::new(Mutex::new(deadline));
+    pub(crate) fn start_streaming(self: &Arc<Self>, deadline: StatementDeadline) -> Arc<StreamingGuard> {
+        let guard = Arc::new(StreamingGuard { deadline: Mutex::new(deadline), entry: self.clone() });
         self.activity.lock().streaming = Arc::downgrade(&guard);
         guard
     }
@@ -278,25 +328,28 @@ impl SessionEntry {
     pub(crate) fn suspend(&self) -> SuspendedStatement {
         let mut activity = self.activity.lock();
         let streaming = std::mem::take(&mut activity.streaming);
-        if let Some(deadline) = streaming.upgrade() {
-            *deadline.lock() = StatementDeadline::default();
+        if let Some(guard) = streaming.upgrade() {
+            *guard.deadline.lock() = StatementDeadline::default();
         }
+        self.record_state_change();
         SuspendedStatement { cancel: activity.replace_cancel(CancelToken::default()), streaming, text: activity.statement.clone() }
     }
 
     pub(crate) fn resume(&self, statement: SuspendedStatement, timeout_ms: u64) {
-        if let Some(deadline) = statement.streaming.upgrade() {
-            *deadline.lock() = StatementDeadline::start(timeout_ms, &statement.cancel);
+        if let Some(guard) = statement.streaming.upgrade() {
+            *guard.deadline.lock() = StatementDeadline::start(timeout_ms, &statement.cancel);
         }
         let mut activity = self.activity.lock();
         activity.replace_cancel(statement.cancel);
         activity.streaming = statement.streaming;
         activity.statement = statement.text;
+        activity.statement_start_micros = Some(self.record_state_change());
     }
 
     /// Publishes the transaction's status.
     pub(crate) fn set_status(&self, status: TransactionStatus) {
         self.activity.lock().status = status;
+        self.record_state_change();
     }
 
     /// Publishes `application_name`.
@@ -305,15 +358,29 @@ impl SessionEntry {
     }
 
     /// The statement has ended, except for rows that are still being read.
-    pub fn finish(&self, status: TransactionStatus) {
+    pub(crate) fn finish(&self, transaction: &SessionTransaction) {
         let mut activity = self.activity.lock();
         activity.running = false;
-        activity.status = status;
+        activity.status = transaction.status();
+        activity.transaction_start_micros = transaction.started_micros();
+        self.record_state_change();
+    }
+
+    fn record_state_change(&self) -> u64 {
+        let now = clock::unix_micros();
+        self.state_change_micros.store(now, Ordering::Relaxed);
+        now
     }
 
     fn info(&self) -> SessionInfo {
         let activity = self.activity.lock();
         let shown = eddyline_sql::without_secrets(&activity.statement);
+        let active_since = activity.statement_start_micros.filter(|_| activity.is_active());
+        let times = ActivityTimes {
+            transaction_start: activity.transaction_start_micros.or(active_since),
+            statement_start: activity.statement_start_micros,
+            state_change: active_since.unwrap_or_else(|| self.state_change_micros.load(Ordering::Relaxed)),
+        };
         SessionInfo {
             id: self.key.process_id,
             protocol: self.options.protocol.name(),
@@ -322,7 +389,8 @@ impl SessionEntry {
             peer: self.options.peer.clone(),
             started_ms: self.started_ms,
             application: activity.application.clone(),
-            state: match (activity.running || activity.streaming.strong_count() > 0, activity.status) {
+            times,
+            state: match (active_since.is_some(), activity.status) {
                 (true, _) => "active",
                 (false, TransactionStatus::Idle) => "idle",
                 (false, TransactionStatus::Open) => "idle in transaction",

@@ -375,11 +375,11 @@ impl Session {
     ) -> BoxFuture<'a, Result<StatementOutcome>> {
         Box::pin(async move {
             let timer = self.timer(prepared.kind());
-            let cancel = self.entry.start(text);
+            let time = self.transaction.statement_time();
+            let cancel = self.entry.start_at(text, time);
             let deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
             let outcome = match cancel.check() {
                 Ok(()) => {
-                    let time = self.transaction.statement_time();
                     let protocol = self.protocol();
                     let work = async {
                         if failpoint::hit_labelled("session.execute", prepared.kind()) {
@@ -396,7 +396,7 @@ impl Session {
             }
             let has_rows = outcome.as_ref().is_ok_and(|outcome| outcome.schema.is_some());
             let streaming = has_rows.then(|| self.entry.start_streaming(deadline));
-            self.entry.finish(self.transaction.status());
+            self.entry.finish(&self.transaction);
             if matches!(prepared.kind(), "create" | "drop" | "store") {
                 self.frontend.audit().statement(self.entry.options(), prepared.statement.text(), outcome.as_ref().err());
             }
@@ -441,11 +441,12 @@ impl Session {
             if !self.transaction.is_implicit() {
                 return Ok(());
             }
-            let cancel = self.entry.start("COMMIT");
+            let cancel = self.entry.continue_statement();
             let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
             let protocol = self.protocol();
             let ended = contained_future(protocol, crate::write::commit::end_block(self, &cancel)).await;
-            self.entry.finish(self.transaction.status());
+            self.entry.finish(&self.transaction);
+            self.entry.set_application(&self.variables);
             ended.map(|ended| self.notices.extend(ended.notices))
         })
     }
@@ -464,11 +465,11 @@ impl Session {
         columns: &'a [usize],
     ) -> BoxFuture<'a, Result<Option<KeyLookupRows>>> {
         Box::pin(async move {
-            let cancel = self.entry.start(&format!("lookup in {}", relation.name));
+            let cancel = self.entry.start(&format!("lookup in {}", relation.name), &self.transaction);
             let _timer = self.timer("lookup");
             let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
             let result = contained_future(self.protocol(), crate::run::lookup::lookup(self, relation, key, columns, &cancel)).await;
-            self.entry.finish(self.transaction.status());
+            self.entry.finish(&self.transaction);
             result
         })
     }
@@ -477,11 +478,11 @@ impl Session {
     /// of the batch's columns. Returns the number of rows and their epoch.
     pub fn insert<'a>(&'a mut self, table: &'a str, columns: &'a [String], rows: RecordBatch) -> BoxFuture<'a, Result<(u64, Epoch)>> {
         Box::pin(async move {
-            let cancel = self.entry.start(&format!("INSERT INTO {table}"));
+            let cancel = self.entry.start(&format!("INSERT INTO {table}"), &self.transaction);
             let _timer = self.timer("insert");
             let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
             let result = contained_future(self.protocol(), crate::run::copy::insert(self, table, columns, rows, &cancel)).await;
-            self.entry.finish(self.transaction.status());
+            self.entry.finish(&self.transaction);
             result
         })
     }
@@ -495,20 +496,20 @@ impl Session {
         request: IdempotentRequest<'a>,
     ) -> BoxFuture<'a, Result<IdempotentInsert>> {
         Box::pin(async move {
-            let cancel = self.entry.start(&format!("INSERT INTO {}", table.name));
+            let cancel = self.entry.start(&format!("INSERT INTO {}", table.name), &self.transaction);
             let _timer = self.timer("insert");
             let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
             let result = contained_future(self.protocol(), idempotency::insert(self, table, columns, rows, request, &cancel)).await;
-            self.entry.finish(self.transaction.status());
+            self.entry.finish(&self.transaction);
             result
         })
     }
 
     /// The epoch at which a relation would be read; equal epochs imply equal rows. `None` if it is not stored.
     pub async fn epoch_of(&mut self, relation: &Relation) -> Result<Option<Epoch>> {
-        let cancel = self.entry.start(&format!("epoch of {}", relation.name));
+        let cancel = self.entry.start(&format!("epoch of {}", relation.name), &self.transaction);
         let epoch = contained_future(self.protocol(), crate::run::lookup::epoch_of(self, relation, &cancel)).await;
-        self.entry.finish(self.transaction.status());
+        self.entry.finish(&self.transaction);
         epoch
     }
 
@@ -520,14 +521,14 @@ impl Session {
         rows: crate::CopyRows,
     ) -> BoxFuture<'a, Result<(u64, Epoch)>> {
         Box::pin(async move {
-            let cancel = self.entry.start("COPY");
+            let cancel = self.entry.continue_statement();
             let time = self.transaction.statement_time();
             let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
             let result = contained_future(self.protocol(), time.scope(crate::run::copy::copy_in(self, copy, rows, &cancel))).await;
             if result.is_err() {
                 self.transaction.fail();
             }
-            self.entry.finish(self.transaction.status());
+            self.entry.finish(&self.transaction);
             result
         })
     }

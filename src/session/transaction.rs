@@ -114,6 +114,11 @@ impl SessionTransaction {
         self.open
     }
 
+    /// When it began, if it is open.
+    pub fn started_micros(&self) -> Option<u64> {
+        self.started_micros
+    }
+
     /// The times of a statement that starts now.
     pub fn statement_time(&self) -> StatementTime {
         StatementTime::starting(self.started_micros)

@@ -1,6 +1,7 @@
-"""A statement is active, can be cancelled and can time out for as long as its rows are being read."""
+"""What `pg_stat_activity` shows. A statement is active, and can be cancelled, from its planning until its last row."""
 
 import asyncio
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,6 +16,10 @@ ENDLESS = "SELECT count(md5(n::text)) FROM generate_series(1, 9000000000) n"
 # Its first rows come at once.
 ENDLESS_TAIL = "SELECT n FROM generate_series(1, 9000000000) n WHERE n < 200000 OR md5(n::text) = ''"
 ABORTED = "idle in transaction (aborted)"
+
+
+def activity(server, client, columns):
+    return server.connection.execute(f"SELECT {columns} FROM pg_stat_activity WHERE pid = {client.info.backend_pid}").fetchone()
 
 
 def state_of(server, pid):
@@ -109,3 +114,60 @@ def test_a_resumed_portal_is_active_after_another_statement(server):
             await asyncio.gather(cursor.fetch(1000000), asyncio.to_thread(cancel_active, server, ENDLESS_TAIL))
 
     with_asyncpg(server, use)
+
+
+def test_the_query_is_the_last_that_the_client_sent(either):
+    with connect(either.url) as client:
+        client.execute("CREATE TABLE t (k int)")
+        for statement in ["SELEC", "SELECT missing", "PREPARE p AS SELECT 1", "EXECUTE p"]:
+            state(client, statement)
+            assert activity(either, client, "state, query") == ("idle", statement)
+        with client.pipeline():
+            client.execute("INSERT INTO t VALUES (1)")
+            client.execute("SELECT 2").fetchall()
+            assert activity(either, client, "state, xact_start IS NULL") == ("active", False)
+        assert activity(either, client, "state, query, xact_start") == ("idle", "SELECT 2", None)
+        with client.cursor().copy("COPY t FROM STDIN"):
+            until(lambda: activity(either, client, "state, query"), ("active", "COPY t FROM STDIN"), 10)
+        assert activity(either, client, "state, query") == ("idle", "COPY t FROM STDIN")
+
+
+def test_a_failed_statement_shows_no_credentials(server):
+    with connect(server.url) as client:
+        for statement in ["CREATE USR u PASSWORD 'pencil'", "ALTER USER missing PASSWORD 'pencil'", "CREATE SECRET s AS 'pencil"]:
+            assert state(client, statement)
+            [query] = activity(server, client, "query")
+            assert query.startswith(statement[:10])
+            assert "pencil" not in query
+
+
+def test_times_follow_transactions_and_statements(either):
+    with connect(either.url) as client:
+        assert activity(either, client, "xact_start, query_start, state_change >= backend_start") == (None, None, True)
+        client.execute("BEGIN")
+        began, started, _ = client.execute("SELECT now(), statement_timestamp(), pg_sleep(0.2)").fetchone()
+        assert activity(either, client, "xact_start, query_start") == (began, started)
+        assert activity(either, client, "state_change - query_start >= interval '0.2 seconds'") == (True,)
+        client.execute("COMMIT")
+        assert activity(either, client, f"xact_start, query_start > '{started}'") == (None, True)
+        assert activity(either, either.connection, "xact_start = now(), query_start = statement_timestamp()") == (True, True)
+
+
+def test_the_client_has_an_address_and_a_port(either):
+    with connect(either.url) as client, socket.fromfd(client.fileno(), socket.AF_INET, socket.SOCK_STREAM) as stream:
+        address, port = activity(either, client, "client_addr, client_port")
+        assert (str(address), port) == stream.getsockname()
+
+
+def test_planning_that_waits_for_files_can_be_interrupted(server):
+    with socket.create_server(("127.0.0.1", 0)) as silent, connect(server.url) as client, ThreadPoolExecutor(1) as pool:
+        options = f"region=us-east-1&endpoint=http://127.0.0.1:{silent.getsockname()[1]}&access_key_id=key&secret_access_key=pencil"
+        statement = f"SELECT * FROM read_csv('s3://bucket/rows.csv?{options}')"
+        running = pool.submit(client.execute, statement)
+        _, shown = until(lambda: activity(server, client, "state, query"), lambda row: row[0] == "active", 10)
+        assert "pencil" not in shown
+        cancel_active(server, shown)
+        assert "user request" in str(running.exception())
+        client.execute("SET statement_timeout = '1s'")
+        assert state(client, statement) == "57014"
+        assert state(client, f"PREPARE p AS {statement}") == "57014"

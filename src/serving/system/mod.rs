@@ -44,7 +44,9 @@ pub use datafusion::logical_expr::{ScalarUDF, TableSource};
 pub use datafusion::scalar::ScalarValue;
 pub(crate) use eddy::is_paused;
 pub use functions::{SessionFunctionContext, SettingChanges};
-pub use state::{AuditRow, BarrierRow, DomainRow, NodeRow, OperatorRow, SessionRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState};
+pub use state::{
+    ActivityTimes, AuditRow, BarrierRow, DomainRow, NodeRow, OperatorRow, SessionRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState,
+};
 pub use statements::{StatementCall, StatementShape, StatementStatistics};
 
 use crate::pin::ClusterView;

@@ -264,6 +264,16 @@ pub struct AuditRow {
     pub sqlstate: String,
 }
 
+/// The times of `pg_stat_activity`, in microseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ActivityTimes {
+    /// `None` outside a transaction.
+    pub transaction_start: Option<u64>,
+    /// `None` before the first statement.
+    pub statement_start: Option<u64>,
+    pub state_change: u64,
+}
+
 /// One connected client.
 #[derive(Clone, Debug, Default)]
 pub struct SessionRow {
@@ -275,6 +285,7 @@ pub struct SessionRow {
     pub peer: String,
     /// Milliseconds since the Unix epoch.
     pub started_ms: u64,
+    pub times: ActivityTimes,
     pub application: String,
     /// As in `pg_stat_activity`.
     pub state: String,

@@ -218,7 +218,7 @@ pub(crate) fn dispatch<'a>(
             BoundStatement::ResetVariable { name } => settings::reset(session, name.as_deref()),
             BoundStatement::Admin(command) => Box::pin(admin::run(session, command, cancel)).await,
             BoundStatement::Transaction(statement) => control::run(session, statement, cancel).await,
-            BoundStatement::Prepare { name, types, statement } => named_statements::prepare(session, name, types, statement).await,
+            BoundStatement::Prepare { name, types, statement } => named_statements::prepare(session, name, types, statement, cancel).await,
             BoundStatement::Execute { name, values } => {
                 let arrays =
                     values.iter().map(|v| v.to_array().map_err(eddyline_expr::errors::from_datafusion)).collect::<Result<Vec<_>>>()?;

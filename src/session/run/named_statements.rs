@@ -13,14 +13,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// PREPARE name AS statement.
-pub(crate) async fn prepare(session: &mut Session, name: &str, types: &[DataType], parsed: &ParsedStatement) -> Result<StatementOutcome> {
+pub(crate) async fn prepare(
+    session: &mut Session,
+    name: &str,
+    types: &[DataType],
+    parsed: &ParsedStatement,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     if session.named.contains_key(name) {
         return Err(Error::user(SqlState::DUPLICATE_PREPARED, format!("prepared statement \"{name}\" already exists")));
     }
     let statement = SessionStatement::of(parsed.clone());
     let hints: Vec<Option<DataType>> = types.iter().cloned().map(Some).collect();
     // Bound now for its errors, and again by EXECUTE.
-    session.prepare(&statement, &hints).await?;
+    session.plan(&statement, &hints, cancel).await?;
     session.named.insert(name.to_owned(), NamedStatement { statement, hints });
     Ok(StatementOutcome::done(CommandTag::Plain("PREPARE".into())))
 }
@@ -28,7 +34,7 @@ pub(crate) async fn prepare(session: &mut Session, name: &str, types: &[DataType
 /// EXECUTE name (values).
 pub(crate) async fn execute(session: &mut Session, name: &str, values: Vec<ArrayRef>, cancel: &CancelToken) -> Result<StatementOutcome> {
     let named = session.prepared_as(name)?;
-    let prepared = session.prepare(&named.statement, &named.hints).await?;
+    let prepared = session.plan(&named.statement, &named.hints, cancel).await?;
     if values.len() != prepared.parameters.len() {
         return Err(Error::user(SqlState::SYNTAX_ERROR, format!("wrong number of parameters for prepared statement \"{name}\""))
             .with_detail(format!("Expected {} parameters but got {}.", prepared.parameters.len(), values.len())));
