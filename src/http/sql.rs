@@ -61,6 +61,7 @@ pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::
                 let outcome = outcome.with_notices(uncommitted(&session).filter(|_| i + 1 == statements.len()));
                 let result = result_json(outcome, asked.shape, max_bytes, &mut answer).await;
                 result.map_err(|f| HttpError::of(f.error, statement.text()))?;
+                session.apply_setting_changes().map_err(|e| HttpError::of(e, statement.text()))?;
             }
             answer.json.extend_from_slice(b"]}");
             drop(slot);
@@ -76,6 +77,7 @@ pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::
         for statement in before {
             let outcome = run::statement_with(&mut session, statement, &parameters).await?;
             result_json(outcome, JsonRowLayout::Arrays, max_bytes, &mut JsonResponse::new(session.account())).await?;
+            session.apply_setting_changes().map_err(|e| HttpError::of(e, statement.text()))?;
         }
         let outcome = run::statement_with(&mut session, last, &parameters).await?.with_notices(uncommitted(&session));
         let is_feed = last.text().split_whitespace().any(|word| word.eq_ignore_ascii_case("subscribe"));

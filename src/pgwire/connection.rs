@@ -460,8 +460,7 @@ impl<C: WireSession> WireConnection<'_, C> {
                 return Ok(Err(e));
             }
         }
-        self.complete(&outcome.tag, rows.sent);
-        Ok(Ok(()))
+        Ok(self.client.apply_setting_changes().map(|()| self.complete(&outcome.tag, rows.sent)))
     }
 
     /// Sends a statement's notices and runs a COPY. Returns any other outcome to the caller.
@@ -479,9 +478,10 @@ impl<C: WireSession> WireConnection<'_, C> {
         } else {
             return Ok(Ok(Some(outcome)));
         };
-        Ok(copied.map(|tag| {
+        Ok(copied.and_then(|tag| {
+            self.client.apply_setting_changes()?;
             self.wire.replies.command_complete(&tag);
-            None
+            Ok(None)
         }))
     }
 

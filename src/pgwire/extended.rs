@@ -238,6 +238,9 @@ impl<C: WireSession> WireConnection<'_, C> {
                     Ok(ended) => ended,
                     Err(e) => return Ok(Err(e)),
                 };
+                if let Err(e) = self.client.apply_setting_changes() {
+                    return Ok(Err(e));
+                }
                 portal.formats = formats;
                 if ended {
                     self.complete(&tag, rows.sent);
@@ -282,7 +285,7 @@ impl<C: WireSession> WireConnection<'_, C> {
             Err(e) => return Ok(Err(e)),
         };
         let sent = self.wire.send_rows(&mut rows, None, |column| format_of(formats, column)).await?;
-        Ok(sent.map(|_| match max_rows > 0 && rows.sent == u64::from(max_rows) {
+        Ok(sent.and_then(|_| self.client.apply_setting_changes()).map(|()| match max_rows > 0 && rows.sent == u64::from(max_rows) {
             true => self.wire.replies.bare(b's'),
             false => self.complete(&CommandTag::Rows("SELECT"), rows.sent),
         }))

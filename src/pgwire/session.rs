@@ -66,6 +66,10 @@ pub trait WireSession: Send + 'static {
     }
     /// A statement failed after it had begun to run: a transaction block fails with it.
     fn statement_failed(&mut self);
+    /// Applies the `set_config` calls of the statement whose rows were sent.
+    fn apply_setting_changes(&mut self) -> Result<()> {
+        Ok(())
+    }
     /// For ParameterStatus: what has changed.
     fn reported_variables(&mut self) -> Vec<(&'static str, String)>;
     /// The type as which the client's text is parsed: it carries the session's time zone.
@@ -197,6 +201,10 @@ impl WireSession for Session {
 
     fn statement_failed(&mut self) {
         Session::statement_failed(self);
+    }
+
+    fn apply_setting_changes(&mut self) -> Result<()> {
+        Session::apply_setting_changes(self)
     }
 
     fn reported_variables(&mut self) -> Vec<(&'static str, String)> {

@@ -52,6 +52,7 @@ mod tokens;
 pub mod transaction;
 mod transaction_modes;
 mod upgrade;
+mod variable_specs;
 pub mod variables;
 mod write;
 

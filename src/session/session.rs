@@ -119,7 +119,7 @@ pub struct Session {
     pub(crate) variables: SessionVariables,
     /// The schema of its temporary tables, if it has any.
     pub(crate) temporary: String,
-    /// Pending `set_config` calls, applied before the next statement.
+    /// The running statement's `set_config` calls, applied when it succeeds.
     pub(crate) setting_changes: SettingChanges,
     /// The state of `currval` and `lastval`.
     pub(crate) numbers: Arc<SessionSequences>,
@@ -253,6 +253,7 @@ impl Session {
 
     /// A result that was being read failed: a transaction block is aborted.
     pub fn statement_failed(&self) {
+        self.setting_changes.lock().clear();
         self.transaction.fail();
         self.entry.set_status(self.transaction.status());
     }

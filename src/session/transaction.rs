@@ -83,7 +83,7 @@ pub(crate) struct SessionSavepoint {
     pub catalog_changes: usize,
     pub messages: usize,
     pub cursors: Vec<String>,
-    pub variables: Arc<BTreeMap<String, String>>,
+    pub variables: crate::variables::VariablesSavepoint,
 }
 
 impl SessionTransaction {

@@ -179,8 +179,7 @@ async fn set_role_switches_privileges() {
     assert_eq!(rows(&ann, users).await, [["ann", "ann"]]);
     assert_eq!(refused(&ann, "SET ROLE others").await.0, "42501");
     assert_eq!(refused(&ann, "SET ROLE root").await.0, "42501");
-    run(&ann, "SELECT set_config('role', 'root', false)").await;
-    assert_eq!(refused(&ann, users).await.0, "42501");
+    assert_eq!(refused(&ann, "SELECT set_config('role', 'root', false)").await.0, "42501");
     assert_eq!(rows(&ann, users).await, [["ann", "ann"]]);
     assert_eq!(refused(&ann, "SET ROLE nobody").await.0, "42704");
     // After its role is revoked, a session can only reset it.

@@ -108,7 +108,7 @@ fn savepoint(session: &mut Session, kind: SavepointKind, name: &str) -> Result<S
                     catalog_changes,
                     messages,
                     cursors: session.cursors.keys().cloned().collect(),
-                    variables: session.variables.all().clone(),
+                    variables: session.variables.savepoint(),
                 },
             );
         }
@@ -118,7 +118,7 @@ fn savepoint(session: &mut Session, kind: SavepointKind, name: &str) -> Result<S
             session.view.truncate(mark.catalog_changes);
             session.cursors.retain(|name, _| mark.cursors.contains(name));
             session.control.truncate(mark.messages);
-            session.variables.restore(mark.variables);
+            session.variables.roll_back_to(mark.variables);
         }
     }
     Ok(done(tag))

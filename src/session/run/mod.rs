@@ -46,7 +46,7 @@ pub(crate) async fn run(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     check_parameters(prepared, parameters)?;
-    take_settings(session)?;
+    session.apply_setting_changes()?;
     session.publish_modes()?;
     let version = session.frontend.catalog().version;
     let catalog = session.view.stored();
@@ -122,15 +122,6 @@ impl Retryable for StatementRun<'_> {
         };
         self.start.allows(self.session, reason).await.then_some(reason)
     }
-}
-
-/// Applies the previous query's `set_config` calls.
-fn take_settings(session: &mut Session) -> Result<()> {
-    let changes = std::mem::take(&mut *session.setting_changes.lock());
-    for (name, value, local) in changes {
-        settings::set(session, &name, value.as_deref(), local)?;
-    }
-    Ok(())
 }
 
 /// Whether a statement cannot be part of an implicit transaction, which is then committed before it: it acts on, or waits for, what is committed.

@@ -11,6 +11,23 @@ use eddyline_sql::statement::{DiscardTarget, TransactionModes};
 use eddyline_types::{Error, Result, SqlState, json};
 use std::sync::Arc;
 
+impl Session {
+    /// Applies a statement's `set_config` calls. Protocols call it once they have read the rows, and report its error as the statement's.
+    pub fn apply_setting_changes(&mut self) -> Result<()> {
+        let changes = std::mem::take(&mut *self.setting_changes.lock());
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let before = self.variables.savepoint();
+        let applied = changes.into_iter().try_for_each(|(name, value, local)| set(self, &name, value.as_deref(), local).map(drop));
+        if applied.is_err() {
+            self.variables.roll_back_to(before);
+        }
+        self.entry.set_application(&self.variables);
+        applied
+    }
+}
+
 /// SET name = value; `None`: DEFAULT.
 pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local: bool) -> Result<StatementOutcome> {
     let done = StatementOutcome::done(CommandTag::Plain("SET".into()));
@@ -29,11 +46,12 @@ pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local:
         );
     }
     match value {
-        None => session.variables.reset(Some(name))?,
-        Some(value) if local && session.transaction.is_open() => session.variables.set_local(name, value)?,
-        Some(_) if local => {
+        _ if local && !session.transaction.is_open() => {
             return Ok(done.with_notices([Notice::warning("25P01", "SET LOCAL can only be used in transaction blocks")]));
         }
+        None if local => session.variables.reset_local(name)?,
+        None => session.variables.reset(Some(name))?,
+        Some(value) if local => session.variables.set_local(name, value)?,
         Some(value) => session.variables.set(name, value)?,
     }
     Ok(done)
