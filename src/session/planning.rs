@@ -25,7 +25,7 @@ impl Session {
             self.failed(error);
             // A running statement may parse texts of its own.
             if !self.entry.is_running() {
-                self.entry.start(&eddyline_sql::unparsed_without_secrets(sql), &self.transaction);
+                self.entry.start_unbound(sql, &self.transaction);
                 self.entry.finish(&self.transaction);
             }
         })
@@ -58,9 +58,9 @@ impl Session {
     /// Binds a statement: types of its parameters and of its result. `hints`: types that the client declared for `$1`, `$2`, ... (`None`: not told).
     /// An error inside a transaction block fails the block.
     pub async fn prepare(&mut self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<Arc<PreparedStatement>> {
-        let cancel = self.entry.start(statement.text(), &self.transaction);
+        let cancel = self.entry.start_unbound(statement.text(), &self.transaction);
         let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-        let prepared = self.plan(statement, hints, &cancel).await;
+        let prepared = self.plan(statement, hints, &cancel).await.inspect(|_| self.entry.set_bound());
         self.entry.finish(&self.transaction);
         prepared
     }

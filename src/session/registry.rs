@@ -128,6 +128,8 @@ struct SessionActivity {
     statement_start_micros: Option<u64>,
     /// Not yet redacted.
     statement: String,
+    /// Whether `statement` was bound, so that its credentials can be told from its other values.
+    is_bound: bool,
     application: String,
 }
 
@@ -208,6 +210,7 @@ impl SessionRegistry {
             transaction_start_micros: None,
             statement_start_micros: None,
             statement: String::new(),
+            is_bound: true,
             application: String::new(),
         };
         let entry = Arc::new(SessionEntry {
@@ -300,7 +303,21 @@ impl SessionEntry {
 
     /// The same for a statement whose times are already fixed.
     pub(crate) fn start_at(&self, statement: &str, time: StatementTime) -> CancelToken {
+        self.record_start(statement, time, true)
+    }
+
+    /// The same for a text that may be invalid. Its values stay hidden until `set_bound`.
+    pub(crate) fn start_unbound(&self, text: &str, transaction: &SessionTransaction) -> CancelToken {
+        self.record_start(text, transaction.statement_time(), false)
+    }
+
+    pub(crate) fn set_bound(&self) {
+        self.activity.lock().is_bound = true;
+    }
+
+    fn record_start(&self, statement: &str, time: StatementTime, is_bound: bool) -> CancelToken {
         let mut activity = self.activity.lock();
+        activity.is_bound = is_bound;
         activity.transaction_start_micros = Some(time.transaction);
         activity.statement_start_micros = Some(time.statement);
         activity.statement.clear();
@@ -343,6 +360,7 @@ impl SessionEntry {
         activity.replace_cancel(statement.cancel);
         activity.streaming = statement.streaming;
         activity.statement = statement.text;
+        activity.is_bound = true;
         activity.statement_start_micros = Some(self.record_state_change());
     }
 
@@ -374,7 +392,8 @@ impl SessionEntry {
 
     fn info(&self) -> SessionInfo {
         let activity = self.activity.lock();
-        let shown = eddyline_sql::without_secrets(&activity.statement);
+        let text = &activity.statement;
+        let shown = if activity.is_bound { eddyline_sql::without_secrets(text) } else { eddyline_sql::unbound_without_secrets(text) };
         let active_since = activity.statement_start_micros.filter(|_| activity.is_active());
         let times = ActivityTimes {
             transaction_start: activity.transaction_start_micros.or(active_since),

@@ -134,7 +134,16 @@ def test_the_query_is_the_last_that_the_client_sent(either):
 
 def test_a_failed_statement_shows_no_credentials(server):
     with connect(server.url) as client:
-        for statement in ["CREATE USR u PASSWORD 'pencil'", "ALTER USER missing PASSWORD 'pencil'", "CREATE SECRET s AS 'pencil"]:
+        for statement in [
+            "CREATE USR u PASSWORD 'pencil'",
+            'CREATE USR u IDENTIFIED BY "pencil"',
+            "ALTER USER missing PASSWORD 'pencil'",
+            "CREATE SECRET s AS 'pencil",
+            "SELECT * FROM read_cvs('s3://bucket/rows?secret_access_key=pencil')",
+            "SELECT 1; ALTR USER u PASSWORD 'pencil'",
+            "SET s3_key 'pencil'",
+            "postgres://user:pencil@host/dev",
+        ]:
             assert state(client, statement)
             [query] = activity(server, client, "query")
             assert query.startswith(statement[:10])

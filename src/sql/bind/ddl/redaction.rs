@@ -379,6 +379,15 @@ pub fn unparsed_without_secrets(text: &str) -> Cow<'_, str> {
     first_value(text).map_or(Cow::Borrowed(text), |at| Cow::Owned(format!("{}{REDACTED}", &text[..at])))
 }
 
+/// A text that has not been bound, as other sessions may see it: up to its first value, since a misspelt name could hide a credential.
+pub fn unbound_without_secrets(text: &str) -> Cow<'_, str> {
+    let text = beginning(text);
+    let lower = text.to_ascii_lowercase();
+    let after_marks = ["password", "secret", "identified", "://"].map(|mark| lower.find(mark).map(|at| at + mark.len()));
+    let end = after_marks.into_iter().chain([first_value(text)]).flatten().min().filter(|end| *end < text.len());
+    end.map_or(Cow::Borrowed(text), |end| Cow::Owned(format!("{}{REDACTED}", &text[..end])))
+}
+
 /// Whether a syntax error must not quote the text from this byte on: it is in a statement that takes credentials, behind its first value.
 pub(crate) fn may_be_credential(text: &str, at: usize) -> bool {
     let before = &text[..at];
