@@ -4,6 +4,7 @@
 
 use crate::budget::MemoryCharge;
 use crate::frontend::Frontend;
+use crate::run::settings;
 use crate::session::{Session, SessionStatement};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
@@ -297,6 +298,7 @@ impl<'a> BindEnvironment<'a> {
         parsed: &ParsedStatement,
         hints: &[Option<DataType>],
     ) -> Result<(Arc<BoundStatement>, Vec<DataType>, Option<SchemaRef>)> {
+        let (catalog, login) = (self.catalog.clone(), self.session.login().to_owned());
         let facts = SessionFunctionContext {
             user: self.session.user(),
             login: self.session.login(),
@@ -305,7 +307,7 @@ impl<'a> BindEnvironment<'a> {
             settings: &self.settings,
             changes: &self.session.setting_changes,
             numbers: &self.session.numbers,
-            check_setting: crate::variables::checked,
+            check_setting: Arc::new(move |name: &str, value: Option<&str>| settings::check(&catalog, &login, name, value)),
             qualify: eddyline_sql::qualified,
             database: self.session.database(),
         };
@@ -341,7 +343,7 @@ impl<'a> BindEnvironment<'a> {
         };
         // The current role may have been dropped or revoked. SET must still work, to leave it.
         if !matches!(kind(&bound), "set" | "transaction") {
-            self.session.check_role(&self.catalog, self.session.user())?;
+            settings::check_role(&self.catalog, self.session.login(), self.session.user())?;
         }
         let (parameters, result) = self.describe(&bound)?;
         Ok((Arc::new(bound), parameters, result))

@@ -27,7 +27,6 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use eddyline_env::{clock, failpoint};
 use eddyline_protocol::frontier::Frontier;
-use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_serving::system::SettingChanges;
 use eddyline_serving::{ClusterView, SessionSequences};
@@ -282,20 +281,6 @@ impl Session {
     /// `session_user`: the login user.
     pub(crate) fn login(&self) -> &str {
         &self.entry.options().user
-    }
-
-    /// Fails unless the user may assume a role.
-    pub(crate) fn check_role(&self, catalog: &Catalog, role: &str) -> Result<()> {
-        if role == self.login() || role == NO_ROLE {
-            return Ok(());
-        }
-        if role != ROOT && !catalog.roles.contains_key(role) {
-            return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("role \"{role}\" does not exist")));
-        }
-        if catalog.is_superuser(self.login()) || catalog.roles_of(self.login()).contains(role) {
-            return Ok(());
-        }
-        Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied to set role \"{role}\"")))
     }
 
     pub(crate) fn protocol(&self) -> &'static str {

@@ -258,6 +258,12 @@ fn canonical(name: &str) -> String {
     }
 }
 
+/// Fails unless the name is that of a built-in or a custom variable.
+pub(crate) fn check_name(name: &str) -> Result<()> {
+    let name = canonical(name);
+    if name.contains('.') || SPECS.iter().any(|spec| spec.name == name) { Ok(()) } else { Err(unknown(&name)) }
+}
+
 fn unknown(name: &str) -> Error {
     Error::user(SqlState::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\""))
         .with_hint("SHOW ALL lists the parameters. A parameter of your own needs a dot in its name.")

@@ -49,6 +49,13 @@ def test_set_config_applies_to_the_next_statement(either, prepare_threshold):
         assert state(client, "SELECT pg_sleep(10)") == "57014"
 
 
+def test_a_write_whose_set_config_fails_is_not_committed(either):
+    either.run("CREATE TABLE t (v text)")
+    for arguments in ["'role', 'missing'", "'missing', NULL"]:
+        assert state(either.connection, f"INSERT INTO t SELECT set_config({arguments}, false)")
+        assert either.rows("SELECT v FROM t") == []
+
+
 def test_set_config_applies_to_the_rest_of_a_request(server):
     server.run("CREATE SCHEMA tenant", "CREATE TABLE tenant.t AS SELECT 'found' AS k")
     for accept in ["application/json", "text/csv"]:

@@ -314,8 +314,8 @@ pub struct SessionFunctionContext<'a> {
     pub settings: &'a Arc<BTreeMap<String, String>>,
     /// What `set_config` has asked for: name, value, whether until the end of the transaction.
     pub changes: &'a SettingChanges,
-    /// The canonical form of a setting's value, or why it is refused.
-    pub check_setting: fn(&str, &str) -> Result<String>,
+    /// The canonical form of a setting's value, or why it is refused. `None` is the default.
+    pub check_setting: Arc<dyn Fn(&str, Option<&str>) -> Result<Option<String>> + Send + Sync>,
     /// Rewrites stored SQL for the search path.
     pub qualify: super::definitions::QualifyNames,
     /// The state of `nextval`, `currval` and `lastval`.
@@ -375,10 +375,10 @@ pub(crate) fn of_session(facts: &SessionFunctionContext<'_>, ctx: &SystemTableCo
     }));
     let id = facts.session_id;
     all.push(function("pg_backend_pid", DataType::Int32, move |_| Some(ScalarValue::Int32(Some(id)))));
-    let (changes, check) = (facts.changes.clone(), facts.check_setting);
+    let (changes, check) = (facts.changes.clone(), facts.check_setting.clone());
     all.push(volatile("set_config", DataType::Utf8, move |row| {
         let Some(name) = string(row.first()).map(|name| name.to_lowercase()) else { return Ok(None) };
-        let value = string(row.get(1)).map(|value| check(&name, &value)).transpose()?;
+        let value = check(&name, string(row.get(1)).as_deref())?;
         let local = matches!(row.get(2), Some(ScalarValue::Boolean(Some(true))));
         changes.lock().push((name, value.clone(), local));
         Ok(value.and_then(text))

@@ -92,6 +92,7 @@ impl Retryable for StatementRun<'_> {
 
     async fn attempt(&mut self, cancel: &CancelToken) -> Result<StatementOutcome> {
         if self.catalog.is_none() {
+            self.session.setting_changes.lock().clear();
             self.catalog = Some(self.session.view.stored());
             self.bound = self.prepared.rebound(self.session)?;
         }

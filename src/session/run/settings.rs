@@ -4,8 +4,11 @@ use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::prepared::{json_plan, text_columns};
 use crate::run::control;
 use crate::session::Session;
+use crate::variables::{self, NO_ROLE};
 use crate::{temporary, transaction_modes};
 use arrow::array::{ArrayRef, LargeBinaryArray, RecordBatch, StringArray};
+use eddyline_protocol::Catalog;
+use eddyline_protocol::role::ROOT;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::{DiscardTarget, TransactionModes};
 use eddyline_types::{Error, Result, SqlState, json};
@@ -28,11 +31,34 @@ impl Session {
     }
 }
 
+/// Fails unless the user may assume a role.
+pub(crate) fn check_role(catalog: &Catalog, login: &str, role: &str) -> Result<()> {
+    if role == login || role == NO_ROLE {
+        return Ok(());
+    }
+    if role != ROOT && !catalog.roles.contains_key(role) {
+        return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("role \"{role}\" does not exist")));
+    }
+    if catalog.is_superuser(login) || catalog.roles_of(login).contains(role) {
+        return Ok(());
+    }
+    Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied to set role \"{role}\"")))
+}
+
+/// Validates a `set_config` call as it is evaluated, before its statement can commit.
+pub(crate) fn check(catalog: &Catalog, login: &str, name: &str, value: Option<&str>) -> Result<Option<String>> {
+    let Some(value) = value else { return variables::check_name(name).map(|()| None) };
+    if name == "role" {
+        check_role(catalog, login, value)?;
+    }
+    variables::checked(name, value).map(Some)
+}
+
 /// SET name = value; `None`: DEFAULT.
 pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local: bool) -> Result<StatementOutcome> {
     let done = StatementOutcome::done(CommandTag::Plain("SET".into()));
     if let (true, Some(role)) = (name.eq_ignore_ascii_case("role"), value) {
-        session.check_role(&session.catalog(), role)?;
+        check_role(&session.catalog(), session.login(), role)?;
     }
     if name.eq_ignore_ascii_case(transaction_modes::READ_ONLY) {
         session.variables.set(name, value.unwrap_or("off"))?;
