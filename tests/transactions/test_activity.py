@@ -180,3 +180,11 @@ def test_planning_that_waits_for_files_can_be_interrupted(server):
         client.execute("SET statement_timeout = '1s'")
         assert state(client, statement) == "57014"
         assert state(client, f"PREPARE p AS {statement}") == "57014"
+
+
+def test_a_cursor_that_waits_for_a_lock_times_out(either):
+    either.run("CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)", "BEGIN", "DELETE FROM t")
+    with connect(either.url) as client:
+        client.execute("SET statement_timeout = '500ms'; SET lock_timeout = '20s'")
+        assert state(client, "BEGIN; DECLARE c CURSOR FOR SELECT k FROM t FOR UPDATE; FETCH c") == "57014"
+    either.run("ROLLBACK")

@@ -181,7 +181,16 @@ pub(crate) async fn declare(
     }
     check_new(session, name)?;
     // The cursor lives longer than the statement: a later cancel request must not end it.
-    let outcome = query::select(session, select, parameters, &CancelToken::default()).await?;
+    let cursor_cancel = CancelToken::default();
+    let forward_cancel = async {
+        cursor_cancel.cancel(cancel.cancelled().await);
+        std::future::pending().await
+    };
+    let outcome = tokio::select! {
+        biased;
+        outcome = Box::pin(query::select(session, select, parameters, &cursor_cancel)) => outcome,
+        never = forward_cancel => never,
+    }?;
     cancel.check()?;
     let schema = outcome.schema.ok_or_else(|| Error::internal("a query has no columns"))?;
     session.cursors.insert(name.to_owned(), QueryCursor::new(schema, outcome.rows, options, session.account.charge()));
