@@ -76,9 +76,20 @@ impl RedisAddress {
         let reply = clock::timeout(self.timeout, request).await.ok_or_else(|| self.failure("timeout while waiting for a reply"))?;
         // A pipeline has an error for each command.
         reply.map_err(|error| match error.clone().into_server_errors().as_deref() {
-            Some([(_, first), ..]) => self.failure(format_args!("{} {}", first.code(), first.details().unwrap_or_default())),
+            Some([(_, first), ..]) => self.server_failure(first.code(), first.details().unwrap_or_default()),
+            _ if error.code() == Some("MOVED") => self.server_failure("MOVED", error.detail().unwrap_or_default()),
             _ => self.failure(error),
         })
+    }
+
+    /// The cluster client follows redirects. It returns one when it cannot use the node that owns the slot.
+    fn server_failure(&self, code: &str, details: &str) -> Error {
+        match (code, details.split_once(' ')) {
+            ("MOVED", Some((slot, node))) => {
+                self.failure(format_args!("cannot follow MOVED for slot {slot}: check that {node} is reachable and accepts the login"))
+            }
+            _ => self.failure(format_args!("{code} {details}")),
+        }
     }
 
     async fn connect(&self, name: &str, certificates: Option<redis::TlsCertificates>) -> RedisResult<RedisConnection> {
