@@ -299,6 +299,7 @@ impl<'a> BindEnvironment<'a> {
         hints: &[Option<DataType>],
     ) -> Result<(Arc<BoundStatement>, Vec<DataType>, Option<SchemaRef>)> {
         let (catalog, login) = (self.catalog.clone(), self.session.login().to_owned());
+        let initial = self.session.variables.initial().clone();
         let facts = SessionFunctionContext {
             user: self.session.user(),
             login: self.session.login(),
@@ -307,7 +308,7 @@ impl<'a> BindEnvironment<'a> {
             settings: &self.settings,
             changes: &self.session.setting_changes,
             numbers: &self.session.numbers,
-            check_setting: Arc::new(move |name: &str, value: Option<&str>| settings::check(&catalog, &login, name, value)),
+            check_setting: Arc::new(move |name: &str, value: Option<&str>| settings::check(&catalog, &login, &initial, name, value)),
             qualify: eddyline_sql::qualified,
             database: self.session.database(),
         };

@@ -151,24 +151,28 @@ impl SessionVariables {
         Ok(())
     }
 
-    /// Sets a variable, or all, to what it was when the session started.
+    /// The values at the start of the session.
+    pub(crate) fn initial(&self) -> &Arc<BTreeMap<String, String>> {
+        &self.initial
+    }
+
+    /// Sets a variable to what it was when the session started. `None` resets all but the role, as RESET ALL does.
     pub fn reset(&mut self, name: Option<&str>) -> Result<()> {
         let Some(name) = name else {
+            let role = self.values.get("role").filter(|role| Some(*role) != self.initial.get("role")).cloned();
             *self.values_mut() = self.initial.clone();
-            self.local.clear();
+            if let Some(role) = role {
+                Arc::make_mut(self.values_mut()).insert("role".into(), role);
+            }
+            self.local.retain(|name, _| name == "role");
             return Ok(());
         };
         let name = canonical(name);
         self.local.remove(&name);
-        match self.initial.get(&name).cloned() {
-            Some(value) => {
-                Arc::make_mut(self.values_mut()).insert(name, value);
-            }
-            None if name.contains('.') => {
-                Arc::make_mut(self.values_mut()).remove(&name);
-            }
-            None => return Err(unknown(&name)),
-        }
+        match reset_value(&self.initial, &name)?.map(str::to_owned) {
+            Some(value) => Arc::make_mut(self.values_mut()).insert(name, value),
+            None => Arc::make_mut(self.values_mut()).remove(&name),
+        };
         Ok(())
     }
 
@@ -258,10 +262,13 @@ fn canonical(name: &str) -> String {
     }
 }
 
-/// Fails unless the name is that of a built-in or a custom variable.
-pub(crate) fn check_name(name: &str) -> Result<()> {
+/// The value that RESET gives a variable, out of `SessionVariables::initial`. A custom variable may have none.
+pub(crate) fn reset_value<'a>(initial: &'a BTreeMap<String, String>, name: &str) -> Result<Option<&'a str>> {
     let name = canonical(name);
-    if name.contains('.') || SPECS.iter().any(|spec| spec.name == name) { Ok(()) } else { Err(unknown(&name)) }
+    match initial.get(&name) {
+        None if !name.contains('.') => Err(unknown(&name)),
+        value => Ok(value.map(String::as_str)),
+    }
 }
 
 fn unknown(name: &str) -> Error {

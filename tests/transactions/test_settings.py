@@ -49,6 +49,26 @@ def test_set_config_applies_to_the_next_statement(either, prepare_threshold):
         assert state(client, "SELECT pg_sleep(10)") == "57014"
 
 
+def test_reset_all_keeps_the_role(either):
+    either.run("CREATE ROLE reader")
+    with connect(either.url) as client:
+        for statement, user in [
+            ("SET ROLE reader; RESET ALL", "reader"),
+            ("DISCARD ALL", "root"),
+            ("BEGIN; SET LOCAL ROLE reader; RESET ALL", "reader"),
+            ("COMMIT", "root"),
+        ]:
+            client.execute(statement)
+            assert texts(client, "SELECT current_user") == [(user,)], statement
+
+
+def test_set_config_of_null_returns_the_default(either):
+    with connect(either.url, application_name="initial") as client:
+        client.execute(SET_CONFIG)
+        assert texts(client, "SELECT set_config('application_name', NULL, false)") == [("initial",)]
+        assert texts(client, "SHOW application_name") == [("initial",)]
+
+
 def test_a_write_whose_set_config_fails_is_not_committed(either):
     either.run("CREATE TABLE t (v text)")
     for arguments in ["'role', 'missing'", "'missing', NULL"]:

@@ -12,6 +12,7 @@ use eddyline_protocol::role::ROOT;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::{DiscardTarget, TransactionModes};
 use eddyline_types::{Error, Result, SqlState, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Session {
@@ -46,8 +47,15 @@ pub(crate) fn check_role(catalog: &Catalog, login: &str, role: &str) -> Result<(
 }
 
 /// Validates a `set_config` call as it is evaluated, before its statement can commit.
-pub(crate) fn check(catalog: &Catalog, login: &str, name: &str, value: Option<&str>) -> Result<Option<String>> {
-    let Some(value) = value else { return variables::check_name(name).map(|()| None) };
+pub(crate) fn check(
+    catalog: &Catalog,
+    login: &str,
+    initial: &BTreeMap<String, String>,
+    name: &str,
+    value: Option<&str>,
+) -> Result<Option<String>> {
+    let value = if value.is_some() { value } else { variables::reset_value(initial, name)? };
+    let Some(value) = value else { return Ok(None) };
     if name == "role" {
         check_role(catalog, login, value)?;
     }
@@ -164,6 +172,7 @@ pub(crate) async fn discard(session: &mut Session, what: DiscardTarget, cancel: 
         if session.transaction.is_open() && !session.transaction.is_implicit() {
             return Err(Error::user(SqlState::ACTIVE_TRANSACTION, "DISCARD ALL cannot run inside a transaction block"));
         }
+        session.variables.reset(Some("role"))?;
         session.variables.reset(None)?;
         session.named.clear();
         session.wire_statements.drop_all();
