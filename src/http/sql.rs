@@ -14,6 +14,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
+/// Warnings of earlier statements that a streamed response repeats. Clients limit the size of headers.
+const MAX_EARLIER_WARNINGS: usize = 8;
+
 /// Statements to run, with their parameters and settings.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -74,12 +77,16 @@ pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::
         let Some((last, before)) = statements.split_last() else {
             return Err(HttpError::of(Error::user(SqlState::SYNTAX_ERROR, "there is no statement"), &sql));
         };
+        let mut warnings = Vec::new();
         for statement in before {
-            let outcome = run::statement_with(&mut session, statement, &parameters).await?;
+            let mut outcome = run::statement_with(&mut session, statement, &parameters).await?;
+            warnings.extend(outcome.notices.drain(..).filter(|notice| notice.severity == eddyline_session::NoticeSeverity::Warning));
+            warnings.truncate(MAX_EARLIER_WARNINGS);
             result_json(outcome, JsonRowLayout::Arrays, max_bytes, &mut JsonResponse::new(session.account())).await?;
             session.apply_setting_changes().map_err(|e| HttpError::of(e, statement.text()))?;
         }
-        let outcome = run::statement_with(&mut session, last, &parameters).await?.with_notices(uncommitted(&session));
+        let outcome =
+            run::statement_with(&mut session, last, &parameters).await?.with_notices(uncommitted(&session)).with_notices(warnings);
         let is_feed = last.text().split_whitespace().any(|word| word.eq_ignore_ascii_case("subscribe"));
         Ok((stream(format, outcome, session, slot).await.map_err(|f| HttpError::of(f.error, last.text()))?, is_feed))
     });

@@ -82,3 +82,11 @@ def test_set_config_applies_to_the_rest_of_a_request(server):
         response = server.post("/v1/sql", "SELECT set_config('search_path', 'tenant', false); SELECT k FROM t", "text/plain", accept=accept)
         assert response.ok, response.text
         assert "found" in response.text
+
+
+def test_a_request_warns_of_a_local_setting_outside_a_transaction(server):
+    for statement in [SET_LOCAL, "SELECT set_config('application_name', 'local', true)"]:
+        body = f"{statement}; SELECT 1; SELECT 2"
+        assert "25P01" in server.post("/v1/sql", body, "text/plain").text
+        assert "LOCAL" in server.post("/v1/sql", body, "text/plain", accept="text/csv").headers["x-warning"]
+        assert "25P01" not in server.post("/v1/sql", f"BEGIN; {body}; COMMIT", "text/plain").text

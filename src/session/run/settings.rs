@@ -23,7 +23,14 @@ impl Session {
             return Ok(());
         }
         let before = self.variables.savepoint();
-        let applied = changes.into_iter().try_for_each(|(name, value, local)| set(self, &name, value.as_deref(), local).map(drop));
+        let applied: Result<()> = changes.into_iter().try_for_each(|(name, value, local)| {
+            let notices = set(self, &name, value.as_deref(), local)?.notices;
+            // Unlike on the wire, a local setting does not reach the request's next statement, which gets this warning.
+            if self.entry.options().protocol == crate::ClientProtocol::Http && self.notices.is_empty() {
+                self.notices = notices;
+            }
+            Ok(())
+        });
         if applied.is_err() {
             self.variables.roll_back_to(before);
         }
