@@ -39,6 +39,19 @@ def test_a_slot_of_redis_cluster_moves(server):
     until(lambda: new.all("row:*"), {"row:1": "2"})
 
 
+def test_an_unreachable_node_of_redis_cluster_is_named(server):
+    cluster = RedisCluster()
+    first, second = cluster.nodes
+    first.call("CONFIG", "SET", "cluster-require-full-coverage", "no", "cluster-node-timeout", "600000")
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, n INT)", f"CREATE SINK s FROM t WITH (connector = 'redis', redis.url = '{first.url[:-2]}', primary_key = 'id') {TEMPLATE}")
+    second.kill()
+    server.run("INSERT INTO t SELECT generate_series(1, 50), 0")
+    server.restart()
+    server.expect("SELECT last_error FROM eddy_catalog.sinks", lambda rows: f"check that 127.0.0.1:{second.port} is reachable" in str(rows))
+    second.start()
+    until(lambda: len(cluster.all("row:*")), 50)
+
+
 def test_a_new_writer_closes_its_predecessors_connections_to_redis_cluster(server):
     cluster = RedisCluster()
     node = cluster.nodes[1]
