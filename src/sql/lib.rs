@@ -9,6 +9,7 @@ mod encode;
 pub mod parse;
 mod ranks;
 mod routines;
+mod side_effects;
 pub mod statement;
 mod stream;
 mod unnest;

@@ -1,5 +1,6 @@
 //! Calls of functions in other languages, as expressions. A statement evaluates them through its session. A view has operators for them.
 
+use crate::side_effects;
 use crate::statement::RoutineRunner;
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
@@ -138,9 +139,10 @@ pub(crate) fn plan_calls(plan: &LogicalPlan, test: impl Fn(&Routine) -> bool) ->
     is_found
 }
 
-/// Moves the calls of a select list above its ORDER BY and LIMIT, unless the order reads them. Only the rows that pass then cost a call.
+/// Moves the calls of a select list above its ORDER BY and LIMIT, unless the order reads them. Only the rows that pass then cost a call,
+/// or have a side effect.
 pub(crate) fn after_limits(plan: LogicalPlan) -> Result<LogicalPlan> {
-    if !plan_calls(&plan, |_| true) {
+    if !plan_calls(&plan, |_| true) && side_effects::count_calls(&plan)? == 0 {
         return Ok(plan);
     }
     Ok(plan.map_all_up(|node| Ok(after_limit(&node)?.map_or(Transformed::no(node), Transformed::yes)))?.data)
@@ -163,8 +165,9 @@ fn after_limit(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
             late.push(expr.clone());
         }
     }
+    let has_late_call = late.iter().any(|expr| has_call(expr) || side_effects::has_side_effects(expr));
     // A name of the list may also be one of its input.
-    let (true, Ok(early)) = (late.iter().any(has_call), Projection::try_new(early, list.input.clone())) else { return Ok(None) };
+    let (true, Ok(early)) = (has_late_call, Projection::try_new(early, list.input.clone())) else { return Ok(None) };
     let sorted = LogicalPlan::Sort(Sort { input: Arc::new(LogicalPlan::Projection(early)), ..sort.clone() });
     let limited = LogicalPlan::Limit(Limit { input: Arc::new(sorted), ..limit.clone() });
     Ok(Some(LogicalPlan::Projection(Projection::try_new_with_schema(late, Arc::new(limited), list.schema.clone())?)))

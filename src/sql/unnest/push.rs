@@ -68,7 +68,9 @@ impl Decorrelator {
         let first = outer.first.schema();
         let outer = if columns.iter().all(|c| first.has_column(c)) { &outer.first } else { &outer.plan };
         self.has_copied_volatile |= super::shared::is_volatile(outer);
-        let domain = CorrelationDomain { outer: outer.clone(), columns };
+        // The copy must not repeat the side effects of unused calls.
+        let outer = crate::side_effects::without_fences(outer)?.unwrap_or_else(|| outer.clone());
+        let domain = CorrelationDomain { outer, columns };
         let pushed = self.push(plan, &domain)?;
         let exprs = exprs.into_iter().map(|e| domain.placed(e, &pushed.values)).collect::<DfResult<_>>()?;
         let outer_values = fields.into_iter().zip(&domain.columns).map(|(f, c)| Expr::OuterReferenceColumn(f, c.clone()));

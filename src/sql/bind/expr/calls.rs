@@ -292,6 +292,7 @@ impl QueryBinder<'_> {
 
     /// [`QueryBinder::call`] without the special forms.
     pub(super) fn registered(&mut self, name: &str, args: Vec<TypedExpr>) -> Result<TypedExpr> {
+        self.inference.has_side_effects |= crate::side_effects::function_has_side_effects(name);
         let Some(function) = self.binder.scalar_function(name) else {
             refuse(&[(self.binder.context.system.scalar_function(name).is_some(), &format!("{name}() in a view or sink"))])?;
             let (error, names) = (unknown(name, &types_of(&args)), registry::callable_names());

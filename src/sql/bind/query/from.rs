@@ -75,6 +75,15 @@ impl FromItem {
 impl QueryBinder<'_> {
     /// `lateral` counts the innermost levels that hold the preceding items. Only functions and LATERAL subqueries see those.
     pub fn table_factor(&mut self, factor: &TableFactor, lateral: usize) -> Result<FromItem> {
+        let mut item = self.unfenced_table_factor(factor, lateral)?;
+        if self.inference.has_side_effects && !self.binder.for_view {
+            let fence = crate::side_effects::fence(&item.plan).map_err(from_datafusion)?;
+            item.plan = plans::filter(item.plan, fence)?;
+        }
+        Ok(item)
+    }
+
+    fn unfenced_table_factor(&mut self, factor: &TableFactor, lateral: usize) -> Result<FromItem> {
         match factor {
             TableFactor::Table { name, alias, args, with_hints, version, with_ordinality, partitions, json_path, sample, index_hints } => {
                 refuse(&[

@@ -51,7 +51,7 @@ impl QueryBinder<'_> {
         if skip.is_some() || count.is_some() {
             // A query reads a function's rows in order, and may stop early.
             let streams = rows.order.source == OrderSource::Function && !self.binder.for_view && !self.inference.correlated;
-            // Sorting again would undo the sort that `nextval` follows.
+            // Sorting again would undo the sort that side effects follow.
             let is_sorted = matches!(&rows.plan, LogicalPlan::Projection(list) if matches!(*list.input, LogicalPlan::Sort(_)));
             let keys =
                 if streams || (is_sorted && rows.order.source == OrderSource::Sorted) { Vec::new() } else { self.rely_on(&rows.order) };

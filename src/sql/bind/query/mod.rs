@@ -64,6 +64,8 @@ pub(crate) struct StatementInference {
     pub numbers_rows: bool,
     /// A WITH query that calls a volatile function is read twice.
     pub shares_volatile: bool,
+    /// A function with side effects has been called so far.
+    pub has_side_effects: bool,
 }
 
 /// Binds the queries and expressions of one statement.

@@ -6,9 +6,9 @@ use crate::bind::expr::{TypedExpr, order_key, sort_key};
 use crate::bind::names::{folded, path};
 use crate::bind::output;
 use crate::parse::{MAX_ITEMS, spread};
+use crate::side_effects::has_side_effects;
 use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::{Expr, LogicalPlan, SortExpr};
-use eddyline_expr::walk::WalkTree;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, OrderByExpr, Select, SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions};
 
@@ -86,7 +86,7 @@ impl QueryBinder<'_> {
         }
         plan = plans::filter(self.apply_windows(plan, &order)?, qualify)?;
         let is_distinct = select.distinct == Some(ast::Distinct::Distinct);
-        // As in PostgreSQL, set-returning functions and `nextval` run after a sort that does not need them.
+        // As in PostgreSQL, set-returning functions and side effects run after a sort that does not need them.
         let is_early = |key: &Expr| key.is_volatile() || self.level().reads_set_function(key);
         let sorts_first = !keys.is_empty() && !is_distinct && !keys.iter().map(|key| &key.expr).chain(&distinct_on).any(is_early);
         if !sorts_first {
@@ -101,8 +101,7 @@ impl QueryBinder<'_> {
         }
         if sorts_first {
             plan = self.apply_set_functions(plan, &mut order)?;
-            let is_numbering = |part: &Expr| matches!(part, Expr::ScalarFunction(call) if call.name() == "nextval");
-            if items.iter().any(|(_, item)| item.expr.has(is_numbering)) && !order.keys.iter().any(|key| plans::has_subquery(&key.expr)) {
+            if items.iter().any(|(_, item)| has_side_effects(&item.expr)) && !order.keys.iter().any(|key| plans::has_subquery(&key.expr)) {
                 (plan, order.source) = (plans::sort(plan, order.keys.clone()), OrderSource::Sorted);
             }
         }

@@ -68,7 +68,7 @@ impl Binder<'_> {
 
     /// Turns subqueries into joins. The batch engine runs uncorrelated scalar subqueries itself.
     pub(crate) fn decorrelated(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
-        let plan = if self.for_view { crate::bind::expr::embeddings::lift_calls(plan) } else { Ok(plan) };
+        let plan = if self.for_view { crate::bind::expr::embeddings::lift_calls(plan) } else { crate::side_effects::resolve_fences(plan) };
         plan.and_then(|plan| unnest(plan, !self.for_view)).and_then(crate::routines::after_limits).map_err(from_datafusion)
     }
 }
