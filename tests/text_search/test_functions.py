@@ -38,7 +38,8 @@ def test_real_texts(server, oracle):
 def test_headlines(server, oracle):
     if oracle.connection.info.server_version >= 160000:
         pytest.skip("PostgreSQL 16 chooses other excerpts")
-    load([oracle, server], "t", "body text, query text, options text", searches(random.Random(2)))
+    empty_fragment = ("tokens se si sl so", "(si <-> !si) & !si", "MinWords=1, MaxWords=2, MaxFragments=2")
+    load([oracle, server], "t", "body text, query text, options text", [*searches(random.Random(2)), empty_fragment])
     agree(oracle, server, ["SELECT id, ts_headline(body, to_tsquery(query), options) FROM t"])
 
 

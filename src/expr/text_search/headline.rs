@@ -242,14 +242,18 @@ pub fn headline(config: &TextSearchConfig, text: &str, matcher: &QueryMatcher, o
     }
     let chooser = ExcerptChooser { tokens, options };
     let mut is_shown = vec![false; chooser.tokens.len()];
+    let mut has_fragments = false;
     if options.max_fragments > 0 {
-        chooser.choose_fragments(&chooser.covers(matcher), &mut is_shown);
+        let covers = chooser.covers(matcher);
+        chooser.choose_fragments(&covers, &mut is_shown);
+        has_fragments = !covers.is_empty();
     } else if options.highlights_all {
         is_shown.fill(true);
     } else if let Some(excerpt) = chooser.best_excerpt(&chooser.covers(matcher)) {
         is_shown[excerpt].fill(true);
     }
-    if !is_shown.contains(&true) {
+    // A fragment of only repeated tokens shows nothing, but still counts as a match.
+    if !has_fragments && !is_shown.contains(&true) {
         chooser.take_words(0..chooser.tokens.len(), options.min_words).for_each(|at| is_shown[at] = true);
     }
     let shown = Vec::from_iter(chooser.tokens.iter().zip(is_shown).filter(|(token, _)| !token.is_repeated));
