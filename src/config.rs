@@ -13,10 +13,11 @@ use clap::Args;
 use eddyline_connect::access::AccessPolicy;
 use eddyline_protocol::node::NodeRole;
 use eddyline_session::tls::ClientTls;
-use figment::providers::{Format, Serialized, Toml};
+use figment::providers::{Format, Serialized};
 use figment::{Figment, Profile};
 use raw::{RawSettings, defaults};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -448,6 +449,19 @@ impl Flags {
             _ => value.to_string(),
         };
         Ok(values.iter().map(|(key, value)| format!("{key} = {}  # {}", shown(key, value), source(key))).collect())
+    }
+}
+
+/// figment's own TOML provider would bring a second version of the parser.
+struct Toml;
+
+impl Format for Toml {
+    type Error = toml::de::Error;
+
+    const NAME: &'static str = "TOML";
+
+    fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Self::Error> {
+        toml::from_str(text)
     }
 }
 

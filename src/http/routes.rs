@@ -144,7 +144,7 @@ mod tests {
     use actix_web::{App as WebApp, middleware};
 
     /// Paths that need no engine behind them.
-    #[actix_web::test]
+    #[tokio::test]
     async fn paths_and_methods() {
         let app = WebApp::new().wrap(middleware::from_fn(observe)).configure(configure).default_service(web::to(unknown));
         let app = init_service(app).await;

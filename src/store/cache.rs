@@ -3,7 +3,8 @@
 use crate::block::SortedBlock;
 use crate::sst::read::SstSection;
 use arrow::array::ArrayRef;
-use foyer::{Cache as Foyer, CacheBuilder, CacheProperties, Hint};
+use foyer_common::properties::Hint;
+use foyer_memory::{Cache as Foyer, CacheBuilder, CacheProperties};
 use metrics::{Counter, counter};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

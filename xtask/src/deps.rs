@@ -48,9 +48,13 @@ struct Dependency {
     rename: Option<String>,
 }
 
-/// Declared only to enable a feature.
-const FEATURE_ONLY: [(&str, &str); 3] =
-    [("eddyline-expr", "datafusion-common"), ("eddyline-types", "arrow-schema"), ("eddyline-protocol", "arrow-schema")];
+/// Declared only to select a feature or a version.
+const FEATURE_ONLY: [(&str, &str); 4] = [
+    ("eddyline-objects", "idna_adapter"),
+    ("eddyline-expr", "datafusion-common"),
+    ("eddyline-types", "arrow-schema"),
+    ("eddyline-protocol", "arrow-schema"),
+];
 
 fn metadata(root: &Path) -> Result<Metadata> {
     let json = crate::output(Command::new(crate::program()).args(["metadata", "--format-version", "1", "--locked"]).current_dir(root))?;
