@@ -18,6 +18,7 @@ use eddyline_protocol::{Barrier, Catalog};
 use eddyline_rpc::RpcStream;
 use eddyline_store::Store;
 use eddyline_types::{DomainId, Epoch, JobId, NodeId, ObjectId, Result, TableId};
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -234,10 +235,9 @@ impl ShardExecutor for StreamWorker {
     }
 }
 
-#[async_trait]
 impl DmlSink for StreamWorker {
-    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<WriteReceipt> {
-        self.shard_registry.write(changes).await
+    fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> BoxFuture<'_, Result<WriteReceipt>> {
+        Box::pin(async move { self.shard_registry.write(changes).await })
     }
 }
 

@@ -84,6 +84,7 @@ use async_trait::async_trait;
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::watermark::ReadProgress;
 use eddyline_types::{Error, Result};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -111,13 +112,12 @@ pub struct ConnectorResources {
 }
 
 /// The checkpoints of a source that has a job of its own.
-#[async_trait]
 pub trait SourceCheckpoints: Send + Sync {
     /// The source's offsets as of the last durable checkpoint.
-    async fn durable_offsets(&self) -> Result<Offsets>;
+    fn durable_offsets(&self) -> BoxFuture<'_, Result<Offsets>>;
 
     /// Starts the next checkpoint immediately.
-    async fn request_checkpoint(&self) -> Result<()>;
+    fn request_checkpoint(&self) -> BoxFuture<'_, Result<()>>;
 }
 
 /// The parameters for opening one shard's reader.

@@ -233,10 +233,9 @@ impl CoreBuilder<'_> {
 /// Sessions refuse writes to a backup before they get here.
 struct ReadOnlyTables;
 
-#[async_trait::async_trait]
 impl DmlSink for ReadOnlyTables {
-    async fn write(&self, _: Vec<(ObjectId, DmlChanges)>) -> eddyline_types::Result<WriteReceipt> {
-        Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "this server has opened a backup read-only"))
+    fn write(&self, _: Vec<(ObjectId, DmlChanges)>) -> BoxFuture<'_, eddyline_types::Result<WriteReceipt>> {
+        Box::pin(async move { Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "this server has opened a backup read-only")) })
     }
 }
 

@@ -3,7 +3,6 @@
 use super::locks::{LOCKS, LockStreamHeader, RemoteLockRequest, RemoteLockResponse, locks_lost};
 use super::services::{PeerPool, WRITE, WRONG_NODE};
 use arrow::array::BinaryArray;
-use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_actors::PeerDirectory;
 use eddyline_env::clock;
@@ -15,6 +14,7 @@ use eddyline_serving::LockOwner;
 use eddyline_serving::write::lock_guard::table_not_running;
 use eddyline_store::Store;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,24 +127,25 @@ impl RetryDeadline {
     }
 }
 
-#[async_trait]
 impl DmlSink for DmlRouter {
-    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<WriteReceipt> {
-        let Some(job) = changes.first().map(|(table, _)| JobId::from(*table)) else { return Ok(WriteReceipt::default()) };
-        let payload = Bytes::from(chunk_bytes::encode_changes(&changes)?);
-        if payload.len() > MAX_CALL_BYTES {
-            return self.locks(0).write_over_stream(job, &payload, Vec::new()).await;
-        }
-        let deadline = RetryDeadline::new();
-        loop {
-            if let Some(node) = self.inner.find(job).await?
-                && let Some(written) = self.inner.write_to(node, payload.clone()).await
-            {
-                return written;
+    fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> BoxFuture<'_, Result<WriteReceipt>> {
+        Box::pin(async move {
+            let Some(job) = changes.first().map(|(table, _)| JobId::from(*table)) else { return Ok(WriteReceipt::default()) };
+            let payload = Bytes::from(chunk_bytes::encode_changes(&changes)?);
+            if payload.len() > MAX_CALL_BYTES {
+                return self.locks(0).write_over_stream(job, &payload, Vec::new()).await;
             }
-            self.inner.known.lock().remove(&job);
-            deadline.pause().await?;
-        }
+            let deadline = RetryDeadline::new();
+            loop {
+                if let Some(node) = self.inner.find(job).await?
+                    && let Some(written) = self.inner.write_to(node, payload.clone()).await
+                {
+                    return written;
+                }
+                self.inner.known.lock().remove(&job);
+                deadline.pause().await?;
+            }
+        })
     }
 
     fn remote_locks(&self, session: i32) -> Option<Box<dyn RemoteLocks>> {
@@ -247,40 +248,45 @@ impl RemoteLockClient {
     }
 }
 
-#[async_trait]
 impl RemoteLocks for RemoteLockClient {
     fn number(&self) -> Option<u64> {
         self.stream.as_ref().map(|_| self.opening.number)
     }
 
-    async fn lock(&mut self, table: ObjectId, target: LockTarget<'_>, waits: bool) -> Result<bool> {
-        let job = JobId::from(table);
-        let listed = |keys: &BinaryArray| keys.iter().flatten().map(<[u8]>::to_vec).collect();
-        let request = codec::encode(&match target {
-            LockTarget::Rows(keys) => RemoteLockRequest::Lock { table, keys: keys.map(listed), waits },
-            LockTarget::SharedRows(keys) if self.has_codec_17() => RemoteLockRequest::LockShared { table, keys: listed(keys), waits },
-            LockTarget::SharedRows(keys) => RemoteLockRequest::Lock { table, keys: Some(listed(keys)), waits },
-            LockTarget::Load(rows) if self.has_codec_17() => RemoteLockRequest::LockLoad { table, rows: rows.to_vec(), waits },
-            LockTarget::Load(_) => RemoteLockRequest::Lock { table, keys: None, waits },
-            // Earlier releases have no named locks, so the whole table is locked instead.
-            _ if !self.queues.inner.meta.has_name_locks() => RemoteLockRequest::Lock { table, keys: None, waits },
-            LockTarget::Shared(names) => RemoteLockRequest::LockNames { table, names: listed(names), is_exclusive: false, waits },
-            LockTarget::Exclusive(names) => RemoteLockRequest::LockNames { table, names: listed(names), is_exclusive: true, waits },
-        })?;
-        self.request_lock(job, request).await
+    fn lock<'a>(&'a mut self, table: ObjectId, target: LockTarget<'a>, waits: bool) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let job = JobId::from(table);
+            let listed = |keys: &BinaryArray| keys.iter().flatten().map(<[u8]>::to_vec).collect();
+            let request = codec::encode(&match target {
+                LockTarget::Rows(keys) => RemoteLockRequest::Lock { table, keys: keys.map(listed), waits },
+                LockTarget::SharedRows(keys) if self.has_codec_17() => RemoteLockRequest::LockShared { table, keys: listed(keys), waits },
+                LockTarget::SharedRows(keys) => RemoteLockRequest::Lock { table, keys: Some(listed(keys)), waits },
+                LockTarget::Load(rows) if self.has_codec_17() => RemoteLockRequest::LockLoad { table, rows: rows.to_vec(), waits },
+                LockTarget::Load(_) => RemoteLockRequest::Lock { table, keys: None, waits },
+                // Earlier releases have no named locks, so the whole table is locked instead.
+                _ if !self.queues.inner.meta.has_name_locks() => RemoteLockRequest::Lock { table, keys: None, waits },
+                LockTarget::Shared(names) => RemoteLockRequest::LockNames { table, names: listed(names), is_exclusive: false, waits },
+                LockTarget::Exclusive(names) => RemoteLockRequest::LockNames { table, names: listed(names), is_exclusive: true, waits },
+            })?;
+            self.request_lock(job, request).await
+        })
     }
 
-    async fn is_written_since(&mut self, table: ObjectId, rows: Vec<u64>, since: (u64, Epoch)) -> Result<bool> {
-        let request = codec::encode(&RemoteLockRequest::CheckVersions { table, rows, since })?;
-        Ok(self.has_codec_17() && !self.request_lock(table.into(), request).await?)
+    fn is_written_since(&mut self, table: ObjectId, rows: Vec<u64>, since: (u64, Epoch)) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let request = codec::encode(&RemoteLockRequest::CheckVersions { table, rows, since })?;
+            Ok(self.has_codec_17() && !self.request_lock(table.into(), request).await?)
+        })
     }
 
-    async fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, mut others: Vec<u64>) -> Result<WriteReceipt> {
-        others.retain(|number| !self.joined.contains(number));
-        if self.stream.is_none() && others.is_empty() {
-            return self.queues.write(changes).await;
-        }
-        let Some((table, _)) = changes.first() else { return Ok(WriteReceipt::default()) };
-        self.write_over_stream(JobId::from(*table), &chunk_bytes::encode_changes(&changes)?, others).await
+    fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, mut others: Vec<u64>) -> BoxFuture<'_, Result<WriteReceipt>> {
+        Box::pin(async move {
+            others.retain(|number| !self.joined.contains(number));
+            if self.stream.is_none() && others.is_empty() {
+                return self.queues.write(changes).await;
+            }
+            let Some((table, _)) = changes.first() else { return Ok(WriteReceipt::default()) };
+            self.write_over_stream(JobId::from(*table), &chunk_bytes::encode_changes(&changes)?, others).await
+        })
     }
 }

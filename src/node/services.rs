@@ -4,7 +4,6 @@ use super::connector_options::AppliedOptions;
 use super::locks::{LOCKS, LockService};
 use super::stats::ComputeStats;
 use super::store_service::{COMPACT, REFILL, STORE_STATS, serve_compaction, serve_refill};
-use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_actors::{EXCHANGE, PeerDirectory, StreamWorker};
 use eddyline_protocol::control::DmlSink;
@@ -14,6 +13,7 @@ use eddyline_raft_meta::cluster::member::MemberService;
 use eddyline_rpc::{Hello, LocalEndpoint, RpcHandler, RpcPeer, RpcStream};
 use eddyline_store::Store;
 use eddyline_types::{Error, ErrorKind, NodeId, ObjectId, Result, SqlState};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -70,60 +70,63 @@ impl NodeServices {
     }
 }
 
-#[async_trait]
 impl RpcHandler for NodeServices {
     fn admit(&self, other: &Hello) -> Result<()> {
         self.member.as_ref().map_or(Ok(()), |member| member.admit(other))
     }
 
-    async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes> {
-        if method == WRITE {
-            let (worker, changes) = (self.worker()?, chunk_bytes::decode_changes(&payload)?);
-            let tables: Vec<ObjectId> = changes.iter().map(|(table, _)| *table).collect();
-            if !worker.has_queues(&tables) {
-                return Err(Error::new(ErrorKind::Unavailable, WRONG_NODE, "the table is on another node"));
+    fn call(&self, method: u32, payload: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            if method == WRITE {
+                let (worker, changes) = (self.worker()?, chunk_bytes::decode_changes(&payload)?);
+                let tables: Vec<ObjectId> = changes.iter().map(|(table, _)| *table).collect();
+                if !worker.has_queues(&tables) {
+                    return Err(Error::new(ErrorKind::Unavailable, WRONG_NODE, "the table is on another node"));
+                }
+                return Ok(codec::encode(&worker.write(changes).await?)?.into());
             }
-            return Ok(codec::encode(&worker.write(changes).await?)?.into());
-        }
-        if method == REFILL {
-            return serve_refill(self.store()?, &payload).await;
-        }
-        if method == STORE_STATS {
-            return Ok(codec::encode(&self.store()?.stats())?.into());
-        }
-        if method == WAIT_FOR_OPTIONS {
-            return self.applied_options.wait_for(codec::decode(&payload)?).await.map(|()| Bytes::new());
-        }
-        if method == DELAYS {
-            return Ok(codec::encode(&self.worker()?.delays())?.into());
-        }
-        if method == STATS {
-            if eddyline_env::failpoint::hit("node.stats") {
-                return Err(Error::unavailable("fail point node.stats"));
+            if method == REFILL {
+                return serve_refill(self.store()?, &payload).await;
             }
-            return Ok(codec::encode(&ComputeStats::of(self.worker()?))?.into());
-        }
-        match &self.member {
-            Some(member) => member.call(method, payload).await,
-            None => Err(Error::internal(format!("method {method} is not served by this node"))),
-        }
+            if method == STORE_STATS {
+                return Ok(codec::encode(&self.store()?.stats())?.into());
+            }
+            if method == WAIT_FOR_OPTIONS {
+                return self.applied_options.wait_for(codec::decode(&payload)?).await.map(|()| Bytes::new());
+            }
+            if method == DELAYS {
+                return Ok(codec::encode(&self.worker()?.delays())?.into());
+            }
+            if method == STATS {
+                if eddyline_env::failpoint::hit("node.stats") {
+                    return Err(Error::unavailable("fail point node.stats"));
+                }
+                return Ok(codec::encode(&ComputeStats::of(self.worker()?))?.into());
+            }
+            match &self.member {
+                Some(member) => member.call(method, payload).await,
+                None => Err(Error::internal(format!("method {method} is not served by this node"))),
+            }
+        })
     }
 
-    async fn stream(&self, method: u32, opening: Bytes, stream: &mut RpcStream) -> Result<()> {
-        if method == EXCHANGE {
-            return self.worker()?.serve_exchange(stream).await;
-        }
-        if method == COMPACT {
-            return serve_compaction(self.store()?, stream).await;
-        }
-        if method == LOCKS {
-            let locks = self.locks.get().ok_or_else(|| Error::new(ErrorKind::Unavailable, WRONG_NODE, "this node runs no shards"))?;
-            return locks.serve(&opening, stream).await;
-        }
-        match &self.member {
-            Some(member) => member.stream(method, opening, stream).await,
-            None => Err(Error::internal(format!("stream {method} is not served by this node"))),
-        }
+    fn stream<'a>(&'a self, method: u32, opening: Bytes, stream: &'a mut RpcStream) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if method == EXCHANGE {
+                return self.worker()?.serve_exchange(stream).await;
+            }
+            if method == COMPACT {
+                return serve_compaction(self.store()?, stream).await;
+            }
+            if method == LOCKS {
+                let locks = self.locks.get().ok_or_else(|| Error::new(ErrorKind::Unavailable, WRONG_NODE, "this node runs no shards"))?;
+                return locks.serve(&opening, stream).await;
+            }
+            match &self.member {
+                Some(member) => member.stream(method, opening, stream).await,
+                None => Err(Error::internal(format!("stream {method} is not served by this node"))),
+            }
+        })
     }
 }
 
@@ -136,10 +139,9 @@ pub struct PeerPool {
 
 struct RejectingHandler;
 
-#[async_trait]
 impl RpcHandler for RejectingHandler {
-    async fn call(&self, method: u32, _: Bytes) -> Result<Bytes> {
-        Err(Error::internal(format!("method {method} is not served over this connection")))
+    fn call(&self, method: u32, _: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move { Err(Error::internal(format!("method {method} is not served over this connection"))) })
     }
 }
 

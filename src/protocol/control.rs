@@ -29,6 +29,7 @@ use crate::version::VersionDelta;
 use arrow::array::BinaryArray;
 use async_trait::async_trait;
 use eddyline_types::{Chunk, DomainId, Epoch, Error, FragmentId, JobId, NodeId, ObjectId, Result};
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -178,12 +179,11 @@ pub trait ShardExecutor: Send + Sync + 'static {
 }
 
 /// Accepts DML writes to tables.
-#[async_trait]
 pub trait DmlSink: Send + Sync + 'static {
     /// Puts changes into tables, each named once; all end up in one epoch, which is returned. The caller waits for its commit. Several tables must be in one
     /// domain: else nothing is written and the error is of kind `Conflict`.
     /// Chunks have the relation's columns without the hidden row id for inserts into tables without a key; deletes carry the stored row, hidden columns included.
-    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<WriteReceipt>;
+    fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> BoxFuture<'_, Result<WriteReceipt>>;
 
     /// An empty lock set for a session, held on the tables' node; `None` if this process manages locks locally.
     fn remote_locks(&self, _session: i32) -> Option<Box<dyn RemoteLocks>> {
@@ -193,20 +193,19 @@ pub trait DmlSink: Send + Sync + 'static {
 
 /// Row locks held on another node. They are released on drop, or when that node or its connection is lost; later writes under them
 /// fail with SQLSTATE 40001.
-#[async_trait]
 pub trait RemoteLocks: Send + Sync + 'static {
     /// Identifies this lock set on its node; `None` until a lock is held.
     fn number(&self) -> Option<u64>;
 
     /// Acquires locks and returns whether it did. Without `waits` it gives up if any is taken. On success, all writes of earlier
     /// holders are readable on this node.
-    async fn lock(&mut self, table: ObjectId, lock: LockTarget<'_>, waits: bool) -> Result<bool>;
+    fn lock<'a>(&'a mut self, table: ObjectId, lock: LockTarget<'a>, waits: bool) -> BoxFuture<'a, Result<bool>>;
 
     /// Whether one of the rows, given by [`key_hash`], is known to have been written after an epoch of a generation.
-    async fn is_written_since(&mut self, table: ObjectId, rows: Vec<u64>, since: (u64, Epoch)) -> Result<bool>;
+    fn is_written_since(&mut self, table: ObjectId, rows: Vec<u64>, since: (u64, Epoch)) -> BoxFuture<'_, Result<bool>>;
 
     /// As [`DmlSink::write`], under these locks and others of the same session. Their node holds them until the changes are visible.
-    async fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, others: Vec<u64>) -> Result<WriteReceipt>;
+    fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, others: Vec<u64>) -> BoxFuture<'_, Result<WriteReceipt>>;
 }
 
 /// What is locked of a table.

@@ -7,10 +7,10 @@ use crate::activity::SocketActivity;
 use crate::frame::{FrameKind, MAX_FRAME_BYTES, RpcFrame, protocol_error};
 use crate::handshake::{HANDSHAKE_TIMEOUT, Hello, exchange_hello};
 use crate::stream::{FlowControl, RpcStream, connection_lost};
-use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_env::{clock, spawn};
 use eddyline_types::{Error, Result};
+use futures::future::BoxFuture;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
 use parking_lot::Mutex;
@@ -44,7 +44,6 @@ pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Contract
 /// Calls and streams run concurrently and in any order. Handlers have no timeout; the caller has a deadline.
-#[async_trait]
 pub trait RpcHandler: Send + Sync + 'static {
     /// Called after the handshake; an error ends the connection.
     fn admit(&self, _other: &Hello) -> Result<()> {
@@ -52,11 +51,11 @@ pub trait RpcHandler: Send + Sync + 'static {
     }
 
     /// Answers a call.
-    async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes>;
+    fn call(&self, method: u32, payload: Bytes) -> BoxFuture<'_, Result<Bytes>>;
 
     /// Serves a stream until it returns; an error is sent to the other side.
-    async fn stream(&self, method: u32, _opening: Bytes, _stream: &mut RpcStream) -> Result<()> {
-        Err(Error::internal(format!("no stream {method} is served here")))
+    fn stream<'a>(&'a self, method: u32, _opening: Bytes, _stream: &'a mut RpcStream) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { Err(Error::internal(format!("no stream {method} is served here"))) })
     }
 }
 

@@ -4,9 +4,9 @@ use crate::frame::{FrameKind, RpcFrame, codec};
 use crate::handshake::{Hello, exchange_hello};
 use crate::stream::{MAX_MESSAGE_BYTES, WINDOW_BYTES};
 use crate::{RpcConnection, RpcHandler, RpcPeer, RpcServer, RpcStream};
-use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_types::{Error, ErrorKind, Result};
+use futures::future::BoxFuture;
 use futures::{SinkExt, StreamExt};
 use prost::Message;
 use std::sync::Arc;
@@ -23,29 +23,32 @@ const DOUBLE: u32 = 4;
 
 struct Echo;
 
-#[async_trait]
 impl RpcHandler for Echo {
-    async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes> {
-        match method {
-            ECHO => Ok(payload),
-            SLEEP => {
-                eddyline_env::clock::sleep(Duration::from_secs(60)).await;
-                Ok(payload)
+    fn call(&self, method: u32, payload: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            match method {
+                ECHO => Ok(payload),
+                SLEEP => {
+                    eddyline_env::clock::sleep(Duration::from_secs(60)).await;
+                    Ok(payload)
+                }
+                other => Err(Error::corruption(format!("method {other}")).with_hint("do not")),
             }
-            other => Err(Error::corruption(format!("method {other}")).with_hint("do not")),
-        }
+        })
     }
 
-    async fn stream(&self, method: u32, opening: Bytes, stream: &mut RpcStream) -> Result<()> {
-        if method != DOUBLE {
-            return Err(Error::internal("no such stream"));
-        }
-        stream.send(opening, WAIT).await?;
-        while let Some(message) = stream.receive(WAIT).await? {
-            stream.send(message.clone(), WAIT).await?;
-            stream.send(message, WAIT).await?;
-        }
-        Ok(())
+    fn stream<'a>(&'a self, method: u32, opening: Bytes, stream: &'a mut RpcStream) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if method != DOUBLE {
+                return Err(Error::internal("no such stream"));
+            }
+            stream.send(opening, WAIT).await?;
+            while let Some(message) = stream.receive(WAIT).await? {
+                stream.send(message.clone(), WAIT).await?;
+                stream.send(message, WAIT).await?;
+            }
+            Ok(())
+        })
     }
 }
 

@@ -1,9 +1,9 @@
 //! Certificate checks of mutual TLS between nodes.
 
 use crate::{ClusterTls, Hello, LocalEndpoint, RpcHandler, RpcPeer, RpcServer, RpcTransport};
-use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_types::Result;
+use futures::future::BoxFuture;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,10 +13,9 @@ const WAIT: Duration = Duration::from_secs(10);
 
 struct Echo;
 
-#[async_trait]
 impl RpcHandler for Echo {
-    async fn call(&self, _: u32, payload: Bytes) -> Result<Bytes> {
-        Ok(payload)
+    fn call(&self, _: u32, payload: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move { Ok(payload) })
     }
 }
 

@@ -2,7 +2,6 @@
 
 use crate::frontend::{ClientProtocol, Frontend, SessionOptions};
 use arrow::array::{AsArray, BinaryArray};
-use async_trait::async_trait;
 use eddyline_connect::cdc::{CdcHost, TableMigration};
 use eddyline_connect::{Offsets, SourceCheckpoints};
 use eddyline_env::spawn;
@@ -14,6 +13,7 @@ use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::ReadFreshness;
 use eddyline_store::{ScanOptions, StoreSnapshot};
 use eddyline_types::{Error, ObjectId, Result};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -54,79 +54,90 @@ pub(crate) async fn committed_offsets(mut snapshot: StoreSnapshot, catalog: &Cat
     Ok(offsets)
 }
 
-#[async_trait]
 impl SourceCheckpoints for FrontendCdcHost {
-    async fn durable_offsets(&self) -> Result<Offsets> {
-        let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
-        let is_table = point.catalog().relations.get(&self.source).is_some_and(|source| !source.is_cdc());
-        if is_table && point.catalog().staged.contains_key(&self.source) {
-            // A rollback would take its rows away.
-            return Ok(Offsets::new());
-        }
-        committed_offsets(point.snapshot().clone(), point.catalog(), self.source).await
+    fn durable_offsets(&self) -> BoxFuture<'_, Result<Offsets>> {
+        Box::pin(async move {
+            let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
+            let is_table = point.catalog().relations.get(&self.source).is_some_and(|source| !source.is_cdc());
+            if is_table && point.catalog().staged.contains_key(&self.source) {
+                // A rollback would take its rows away.
+                return Ok(Offsets::new());
+            }
+            committed_offsets(point.snapshot().clone(), point.catalog(), self.source).await
+        })
     }
 
-    async fn request_checkpoint(&self) -> Result<()> {
-        self.frontend().await?.coordinator().request(MetaRequest::RequestCheckpoint { job: self.source.into() }).await.map(drop)
+    fn request_checkpoint(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.frontend().await?.coordinator().request(MetaRequest::RequestCheckpoint { job: self.source.into() }).await.map(drop)
+        })
     }
 }
 
-#[async_trait]
 impl CdcHost for FrontendCdcHost {
-    async fn migrate(&self, table: Arc<Relation>, migration: TableMigration) -> Result<()> {
-        self.frontend().await?.migrate_cdc_table(table, migration).await
+    fn migrate(&self, table: Arc<Relation>, migration: TableMigration) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.frontend().await?.migrate_cdc_table(table, migration).await })
     }
 
-    async fn execute_as_owner(&self, statement: String) -> Result<()> {
-        let frontend = self.frontend().await?;
-        let source = frontend.catalog().relations.get(&self.source).cloned().ok_or_else(|| Error::cancelled("the source was dropped"))?;
-        let mut session = frontend.open(SessionOptions {
-            protocol: ClientProtocol::Http,
-            user: source.owner.clone(),
-            database: eddyline_protocol::database::split_schema(&source.schema_name).0.into(),
-            peer: "background".into(),
-            settings: vec![("background_ddl".into(), "on".into())],
-        })?;
-        let running = spawn::task("statement of change data capture", async move {
-            let statement = session.parse(&statement)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
-            session.run(&statement).await.map(drop)
-        });
-        running.await.map_err(|e| Error::internal(format!("a statement ended: {e}")))?
+    fn execute_as_owner(&self, statement: String) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let frontend = self.frontend().await?;
+            let source =
+                frontend.catalog().relations.get(&self.source).cloned().ok_or_else(|| Error::cancelled("the source was dropped"))?;
+            let mut session = frontend.open(SessionOptions {
+                protocol: ClientProtocol::Http,
+                user: source.owner.clone(),
+                database: eddyline_protocol::database::split_schema(&source.schema_name).0.into(),
+                peer: "background".into(),
+                settings: vec![("background_ddl".into(), "on".into())],
+            })?;
+            let running = spawn::task("statement of change data capture", async move {
+                let statement = session.parse(&statement)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
+                session.run(&statement).await.map(drop)
+            });
+            running.await.map_err(|e| Error::internal(format!("a statement ended: {e}")))?
+        })
     }
 
-    async fn has_rejected_values(&self, table: ObjectId) -> Result<bool> {
-        let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
-        let marks = point.catalog().jobs.get(&table.into()).and_then(|job| {
-            job.graph
-                .fragments
-                .iter()
-                .find_map(|fragment| if let FragmentHead::Cdc(node) = &fragment.head { job.graph.table(node.marks) } else { None })
-        });
-        let Some(marks) = marks else { return Ok(false) };
-        let mut snapshot = point.snapshot().clone();
-        snapshot.register(marks);
-        let key = marks.key_codec()?.encode(&[Arc::new(BinaryArray::from_iter_values([REJECTED_VALUE_MARK]))], 1)?;
-        Ok(snapshot.get(marks.id, snapshot.committed(marks.id), &key, None).await?.1.num_rows() > 0)
+    fn has_rejected_values(&self, table: ObjectId) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
+            let marks = point.catalog().jobs.get(&table.into()).and_then(|job| {
+                job.graph
+                    .fragments
+                    .iter()
+                    .find_map(|fragment| if let FragmentHead::Cdc(node) = &fragment.head { job.graph.table(node.marks) } else { None })
+            });
+            let Some(marks) = marks else { return Ok(false) };
+            let mut snapshot = point.snapshot().clone();
+            snapshot.register(marks);
+            let key = marks.key_codec()?.encode(&[Arc::new(BinaryArray::from_iter_values([REJECTED_VALUE_MARK]))], 1)?;
+            Ok(snapshot.get(marks.id, snapshot.committed(marks.id), &key, None).await?.1.num_rows() > 0)
+        })
     }
 
-    async fn has_error_records(&self, table: ObjectId) -> Result<bool> {
-        let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
-        let Some(errors) = point.catalog().jobs.get(&table.into()).and_then(|job| job.graph.table(job.graph.errors_table)) else {
-            return Ok(false);
-        };
-        let mut snapshot = point.snapshot().clone();
-        snapshot.register(errors);
-        snapshot
-            .scan(errors.id, snapshot.committed(errors.id), ScanOptions::default())
-            .try_any(|rows| async move { rows.num_rows() > 0 })
-            .await
+    fn has_error_records(&self, table: ObjectId) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
+            let Some(errors) = point.catalog().jobs.get(&table.into()).and_then(|job| job.graph.table(job.graph.errors_table)) else {
+                return Ok(false);
+            };
+            let mut snapshot = point.snapshot().clone();
+            snapshot.register(errors);
+            snapshot
+                .scan(errors.id, snapshot.committed(errors.id), ScanOptions::default())
+                .try_any(|rows| async move { rows.num_rows() > 0 })
+                .await
+        })
     }
 
-    async fn set_faults(&self, faults: Vec<(ObjectId, Option<RelationFault>)>) -> Result<()> {
-        self.frontend().await?.coordinator().change_catalog(CatalogChange::SetFaults(faults)).await
+    fn set_faults(&self, faults: Vec<(ObjectId, Option<RelationFault>)>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.frontend().await?.coordinator().change_catalog(CatalogChange::SetFaults(faults)).await })
     }
 
-    async fn set_incomplete(&self, is_incomplete: bool) -> Result<()> {
-        self.frontend().await?.coordinator().change_catalog(CatalogChange::SetIncomplete { source: self.source, is_incomplete }).await
+    fn set_incomplete(&self, is_incomplete: bool) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.frontend().await?.coordinator().change_catalog(CatalogChange::SetIncomplete { source: self.source, is_incomplete }).await
+        })
     }
 }

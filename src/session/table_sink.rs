@@ -14,7 +14,6 @@ use crate::write::{commit, constraints, locks, statement};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, StringArray, UInt32Array};
 use arrow::compute::take_record_batch;
 use arrow::datatypes::{DataType, Int64Type};
-use async_trait::async_trait;
 use eddyline_connect::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams};
 use eddyline_env::clock;
 use eddyline_expr::assignment::assign;
@@ -30,6 +29,7 @@ use eddyline_serving::write::rows::{from_given, with_row_id};
 use eddyline_serving::{CancelToken, ReadFreshness};
 use eddyline_sql::statement::CopyIn;
 use eddyline_types::{Chunk, Error, ObjectId, Result, SqlState};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,6 +228,68 @@ impl TableSinkWriter {
     fn is_backfilling(&self) -> bool {
         self.frontend.catalog().jobs.get(&self.opening.relation.into()).is_none_or(|job| job.status == JobStatus::Creating)
     }
+
+    fn read_position(&mut self, first: i64) -> BoxFuture<'_, Result<Option<i64>>> {
+        Box::pin(async move {
+            // No deadline: the writer is dropped with its sink.
+            while self.defers && self.is_backfilling() {
+                clock::sleep(BACKFILL_POLL).await;
+            }
+            let mut target = self.target()?;
+            // An earlier writer's transaction may be in flight. It is in the same queue, so it is decided when this one commits.
+            target.session.begin_text();
+            self.exchange(&mut target, &format!("{} opened", self.opening.name), |times| Some(times.unwrap_or(0) + 1)).await?;
+            commit::end_block(&mut target.session, &target.cancel).await?;
+            // This transaction only reads: it is not committed.
+            target.session.begin_text();
+            self.stored = self.exchange(&mut target, &self.opening.name, |position| position).await?;
+            Ok(Some(self.stored.unwrap_or(first)))
+        })
+    }
+
+    fn write_changes(&mut self, changes: SinkChanges) -> BoxFuture<'_, Result<SinkWriteOutcome>> {
+        Box::pin(async move {
+            if let Some(batch) = self.latest.take() {
+                self.apply(batch, WatermarkEffect::Defer(self.opening.relation)).await?;
+            }
+            let target = self.target()?;
+            let prepared = match self.prepare(&target, &changes).await {
+                Err(error) if is_row_error(&error) => {
+                    let rejected = self.rejected(&target, &changes).await?;
+                    return if rejected.is_empty() { Err(error) } else { Ok(SinkWriteOutcome::RejectedRows(rejected)) };
+                }
+                prepared => prepared?,
+            };
+            if let Some(column) = self.progress.time_column {
+                self.progress.highest =
+                    self.progress.highest.max(arrow::compute::max(&integers(changes.rows.column(column))?).unwrap_or(UNKNOWN));
+            }
+            let batch = TableSinkBatch { target, prepared, end: changes.end };
+            if self.defers {
+                self.latest = Some(batch);
+            } else {
+                self.apply(batch, WatermarkEffect::Advance).await?;
+            }
+            Ok(SinkWriteOutcome::All)
+        })
+    }
+
+    fn commit_epoch(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let WatermarkProgress { event_time, highest, released, .. } = self.progress;
+            let catalog = self.frontend.catalog();
+            let sinks = catalog.relations.values().filter(|sink| sink.target_table() == Some(self.table)).map(|sink| sink.id).collect();
+            let watermark = WatermarkEffect::Release { sink: self.opening.relation, event_time, sinks };
+            if let Some(batch) = self.latest.take() {
+                self.apply(batch, watermark).await?;
+            } else if self.defers && released < highest.min(event_time) {
+                let request = CommitRequest::unlocked(self.table, DmlChanges { watermark, ..DmlChanges::default() });
+                request.commit(&self.target()?.session, &CancelToken::default()).await?;
+            }
+            self.progress.released = event_time;
+            Ok(())
+        })
+    }
 }
 
 /// Data exceptions and violations of constraints.
@@ -235,51 +297,18 @@ fn is_row_error(error: &Error) -> bool {
     ["22", "23"].iter().any(|class| error.sqlstate().0.starts_with(class))
 }
 
-#[async_trait]
+// Inside the lifetime bounds of `#[async_trait]`, rustc would prove `Send` for the whole commit path again, which takes 20 seconds.
 impl SinkWriter for TableSinkWriter {
-    async fn position(&mut self, first: i64) -> Result<Option<i64>> {
-        // No deadline: the writer is dropped with its sink.
-        while self.defers && self.is_backfilling() {
-            clock::sleep(BACKFILL_POLL).await;
-        }
-        let mut target = self.target()?;
-        // An earlier writer's transaction may be in flight. It is in the same queue, so it is decided when this one commits.
-        target.session.begin_text();
-        self.exchange(&mut target, &format!("{} opened", self.opening.name), |times| Some(times.unwrap_or(0) + 1)).await?;
-        commit::end_block(&mut target.session, &target.cancel).await?;
-        // This transaction only reads: it is not committed.
-        target.session.begin_text();
-        self.stored = self.exchange(&mut target, &self.opening.name, |position| position).await?;
-        Ok(Some(self.stored.unwrap_or(first)))
+    fn position<'a: 'f, 'f>(&'a mut self, first: i64) -> BoxFuture<'f, Result<Option<i64>>> {
+        self.read_position(first)
     }
 
     fn batching(&self) -> SinkBatching {
         SinkBatching { rows: BATCH_ROWS, is_transactional: self.defers, ..SinkBatching::default() }
     }
 
-    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
-        if let Some(batch) = self.latest.take() {
-            self.apply(batch, WatermarkEffect::Defer(self.opening.relation)).await?;
-        }
-        let target = self.target()?;
-        let prepared = match self.prepare(&target, &changes).await {
-            Err(error) if is_row_error(&error) => {
-                let rejected = self.rejected(&target, &changes).await?;
-                return if rejected.is_empty() { Err(error) } else { Ok(SinkWriteOutcome::RejectedRows(rejected)) };
-            }
-            prepared => prepared?,
-        };
-        if let Some(column) = self.progress.time_column {
-            self.progress.highest =
-                self.progress.highest.max(arrow::compute::max(&integers(changes.rows.column(column))?).unwrap_or(UNKNOWN));
-        }
-        let batch = TableSinkBatch { target, prepared, end: changes.end };
-        if self.defers {
-            self.latest = Some(batch);
-        } else {
-            self.apply(batch, WatermarkEffect::Advance).await?;
-        }
-        Ok(SinkWriteOutcome::All)
+    fn write<'a: 'f, 'f>(&'a mut self, changes: SinkChanges) -> BoxFuture<'f, Result<SinkWriteOutcome>> {
+        self.write_changes(changes)
     }
 
     fn set_event_times(&mut self, times: &[(usize, i64)]) {
@@ -287,18 +316,7 @@ impl SinkWriter for TableSinkWriter {
         self.progress.event_time = own.map_or(ENDED, |(_, time)| *time);
     }
 
-    async fn commit(&mut self, _end: i64, _epoch: eddyline_types::Epoch) -> Result<()> {
-        let WatermarkProgress { event_time, highest, released, .. } = self.progress;
-        let catalog = self.frontend.catalog();
-        let sinks = catalog.relations.values().filter(|sink| sink.target_table() == Some(self.table)).map(|sink| sink.id).collect();
-        let watermark = WatermarkEffect::Release { sink: self.opening.relation, event_time, sinks };
-        if let Some(batch) = self.latest.take() {
-            self.apply(batch, watermark).await?;
-        } else if self.defers && released < highest.min(event_time) {
-            let request = CommitRequest::unlocked(self.table, DmlChanges { watermark, ..DmlChanges::default() });
-            request.commit(&self.target()?.session, &CancelToken::default()).await?;
-        }
-        self.progress.released = event_time;
-        Ok(())
+    fn commit<'a: 'f, 'f>(&'a mut self, _end: i64, _epoch: eddyline_types::Epoch) -> BoxFuture<'f, Result<()>> {
+        self.commit_epoch()
     }
 }

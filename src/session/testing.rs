@@ -22,6 +22,7 @@ use eddyline_serving::system::SystemState;
 use eddyline_store::{Store, StoreConfig};
 use eddyline_types::{Epoch, Error, JobId, NodeId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -121,16 +122,17 @@ impl MetaClient for FakeCluster {
     }
 }
 
-#[async_trait]
 impl DmlSink for FakeCluster {
-    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<WriteReceipt> {
-        let mut state = self.state.lock();
-        let jobs = changes.iter().map(|(relation, _)| (JobId::from(*relation), 0)).collect();
-        for (relation, changes) in changes {
-            self.put(&mut state, relation, &changes)?;
-        }
-        state.epoch += 1;
-        Ok(WriteReceipt { epoch: state.advance(), jobs })
+    fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> BoxFuture<'_, Result<WriteReceipt>> {
+        Box::pin(async move {
+            let mut state = self.state.lock();
+            let jobs = changes.iter().map(|(relation, _)| (JobId::from(*relation), 0)).collect();
+            for (relation, changes) in changes {
+                self.put(&mut state, relation, &changes)?;
+            }
+            state.epoch += 1;
+            Ok(WriteReceipt { epoch: state.advance(), jobs })
+        })
     }
 }
 

@@ -6,7 +6,6 @@ use super::graphs::{AGG_ROWS, JOIN_ROWS, SOURCE_ROWS, TABLE, TABLE_ROWS};
 use super::harness::{self, CommittedVersion, DOMAIN, agg_view, barrier, join_view, read, read_offsets, source_view};
 use crate::exchange::{EXCHANGE, PeerDirectory};
 use crate::worker::StreamWorker;
-use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::control::{BuildJob, DmlSink, ExecutorEvent, ShardExecutor, ShardPlacement};
@@ -14,6 +13,7 @@ use eddyline_protocol::{BarrierKind, Job, VersionDelta};
 use eddyline_rpc::{Hello, RpcHandler, RpcPeer, RpcServer, RpcStream};
 use eddyline_store::{Store, StoreConfig};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, Result};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -28,10 +28,9 @@ struct StaticDirectory(Arc<Mutex<BTreeMap<NodeId, String>>>);
 
 struct NoopHandler;
 
-#[async_trait]
 impl RpcHandler for NoopHandler {
-    async fn call(&self, _: u32, _: Bytes) -> Result<Bytes> {
-        Err(Error::internal("nothing is served"))
+    fn call(&self, _: u32, _: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move { Err(Error::internal("nothing is served")) })
     }
 }
 
@@ -44,15 +43,16 @@ impl PeerDirectory for StaticDirectory {
 #[derive(Default)]
 struct ExchangeHandler(OnceLock<StreamWorker>);
 
-#[async_trait]
 impl RpcHandler for ExchangeHandler {
-    async fn call(&self, _: u32, _: Bytes) -> Result<Bytes> {
-        Err(Error::internal("only streams"))
+    fn call(&self, _: u32, _: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move { Err(Error::internal("only streams")) })
     }
 
-    async fn stream(&self, method: u32, _: Bytes, stream: &mut RpcStream) -> Result<()> {
-        assert_eq!(method, EXCHANGE);
-        self.0.get().expect("the worker is there before others know of it").serve_exchange(stream).await
+    fn stream<'a>(&'a self, method: u32, _: Bytes, stream: &'a mut RpcStream) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            assert_eq!(method, EXCHANGE);
+            self.0.get().expect("the worker is there before others know of it").serve_exchange(stream).await
+        })
     }
 }
 

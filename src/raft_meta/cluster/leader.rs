@@ -3,7 +3,6 @@
 use super::method;
 use crate::request::{INTERRUPTED, MetaRequest, MetaResponse, NOT_LEADER};
 use crate::state::MetaState;
-use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_protocol::codec;
@@ -30,10 +29,9 @@ const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 /// Handler for outbound connections, which serve no methods.
 pub(crate) struct ClientOnlyHandler;
 
-#[async_trait]
 impl RpcHandler for ClientOnlyHandler {
-    async fn call(&self, method: u32, _payload: Bytes) -> Result<Bytes> {
-        Err(Error::internal(format!("method {method} is not served over this connection")))
+    fn call(&self, method: u32, _payload: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move { Err(Error::internal(format!("method {method} is not served over this connection"))) })
     }
 }
 

@@ -7,13 +7,13 @@ use crate::coordinator::{BarrierCoordinator, CoordinatorConfig, MetaReply};
 use crate::driver::{CoordinatorDriver, NoStore, NodeEvent, QueuedMetaRequest, now};
 use crate::raft::{RaftNode, RaftService};
 use crate::request::{MetaRequest, MetaResponse, NOT_LEADER, interrupted};
-use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_env::{clock, simulation, spawn};
 use eddyline_protocol::codec;
 use eddyline_protocol::node::NodeRole;
 use eddyline_rpc::{Hello, RpcHandler, RpcStream};
 use eddyline_types::{Error, ErrorKind, NodeId, Result};
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -176,7 +176,6 @@ impl MemberService {
     }
 }
 
-#[async_trait]
 impl RpcHandler for MemberService {
     fn admit(&self, other: &Hello) -> Result<()> {
         let state = self.member.raft.state().borrow().clone();
@@ -187,25 +186,29 @@ impl RpcHandler for MemberService {
         self.member.codecs.admit(other, &state)
     }
 
-    async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes> {
-        match method {
-            method::REQUEST => Ok(codec::encode(&self.member.ask(codec::decode(&payload)?).await?)?.into()),
-            _ => self.raft.call(method, payload).await,
-        }
+    fn call(&self, method: u32, payload: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            match method {
+                method::REQUEST => Ok(codec::encode(&self.member.ask(codec::decode(&payload)?).await?)?.into()),
+                _ => self.raft.call(method, payload).await,
+            }
+        })
     }
 
-    async fn stream(&self, method: u32, opening: Bytes, stream: &mut RpcStream) -> Result<()> {
-        match method {
-            method::FEED => {
-                let raft = &self.member.raft;
-                let applied = raft.applied();
-                feed::serve(raft.state(), applied, || raft.is_current(), stream).await
+    fn stream<'a>(&'a self, method: u32, opening: Bytes, stream: &'a mut RpcStream) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            match method {
+                method::FEED => {
+                    let raft = &self.member.raft;
+                    let applied = raft.applied();
+                    feed::serve(raft.state(), applied, || raft.is_current(), stream).await
+                }
+                method::CONTROL_STREAM => {
+                    let node: NodeId = codec::decode(&opening)?;
+                    control_stream::serve(&self.member.leader_state()?.nodes, node, stream).await
+                }
+                other => Err(Error::internal(format!("no stream {other} is served here"))),
             }
-            method::CONTROL_STREAM => {
-                let node: NodeId = codec::decode(&opening)?;
-                control_stream::serve(&self.member.leader_state()?.nodes, node, stream).await
-            }
-            other => Err(Error::internal(format!("no stream {other} is served here"))),
-        }
+        })
     }
 }

@@ -2,11 +2,11 @@
 
 use super::TypeConfig;
 use crate::cluster::leader::ClientOnlyHandler;
-use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_protocol::codec;
 use eddyline_rpc::{LocalEndpoint, RpcHandler, RpcPeer};
 use eddyline_types::{Error, Result};
+use futures::future::BoxFuture;
 use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable};
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
@@ -107,16 +107,17 @@ impl RaftService {
     }
 }
 
-#[async_trait]
 impl RpcHandler for RaftService {
-    async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes> {
-        let answer = match method {
-            method::APPEND => codec::encode(&self.raft.append_entries(codec::decode(&payload)?).await)?,
-            method::VOTE => codec::encode(&self.raft.vote(codec::decode(&payload)?).await)?,
-            method::ELECT => codec::encode(&self.raft.trigger().elect().await.map_err(|e| super::fatal(&e))?)?,
-            method::SNAPSHOT => codec::encode(&self.raft.install_snapshot(codec::decode(&payload)?).await)?,
-            other => return Err(Error::internal(format!("the meta group has no method {other}"))),
-        };
-        Ok(answer.into())
+    fn call(&self, method: u32, payload: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            let answer = match method {
+                method::APPEND => codec::encode(&self.raft.append_entries(codec::decode(&payload)?).await)?,
+                method::VOTE => codec::encode(&self.raft.vote(codec::decode(&payload)?).await)?,
+                method::ELECT => codec::encode(&self.raft.trigger().elect().await.map_err(|e| super::fatal(&e))?)?,
+                method::SNAPSHOT => codec::encode(&self.raft.install_snapshot(codec::decode(&payload)?).await)?,
+                other => return Err(Error::internal(format!("the meta group has no method {other}"))),
+            };
+            Ok(answer.into())
+        })
     }
 }

@@ -9,7 +9,6 @@ use crate::prepared::BindEnvironment;
 use crate::session::Session;
 use crate::write::commit;
 use arrow::array::RecordBatch;
-use async_trait::async_trait;
 use eddyline_connect::cdc::{self, StoredCopy, UpstreamAdmin};
 use eddyline_connect::{Offsets, Redactor, with_hint};
 use eddyline_env::{clock, random};
@@ -23,6 +22,7 @@ use eddyline_serving::system::cdc::{cdc_source_row, table_status};
 use eddyline_serving::{CancelToken, ReadFreshness};
 use eddyline_sql::statement::{BoundStatement, CdcStatement, CreateRelation, DdlStatement, DdlStep};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
@@ -377,20 +377,21 @@ struct PinnedCdcTable<'a> {
     reader: Option<RelationReader>,
 }
 
-#[async_trait]
 impl StoredCopy for PinnedCdcTable<'_> {
-    async fn pin(&mut self) -> Result<Offsets> {
-        let point = self.frontend.serving().pin(&[self.table.id], ReadFreshness::Committed)?;
-        if point.catalog().staged.contains_key(&self.table.id)
-            || point.catalog().relations.get(&self.table.id).is_none_or(|now| now.columns != self.table.columns)
-        {
-            return Err(Error::user(SqlState::SERIALIZATION_FAILURE, "the table is being altered"));
-        }
-        if point.catalog().incomplete_source(self.table.id).is_some() {
-            return Ok(Offsets::new());
-        }
-        self.reader = Some(RelationReader::new(&point, self.table.id)?);
-        crate::cdc_host::committed_offsets(point.snapshot().clone(), point.catalog(), self.source).await
+    fn pin(&mut self) -> BoxFuture<'_, Result<Offsets>> {
+        Box::pin(async move {
+            let point = self.frontend.serving().pin(&[self.table.id], ReadFreshness::Committed)?;
+            if point.catalog().staged.contains_key(&self.table.id)
+                || point.catalog().relations.get(&self.table.id).is_none_or(|now| now.columns != self.table.columns)
+            {
+                return Err(Error::user(SqlState::SERIALIZATION_FAILURE, "the table is being altered"));
+            }
+            if point.catalog().incomplete_source(self.table.id).is_some() {
+                return Ok(Offsets::new());
+            }
+            self.reader = Some(RelationReader::new(&point, self.table.id)?);
+            crate::cdc_host::committed_offsets(point.snapshot().clone(), point.catalog(), self.source).await
+        })
     }
 
     fn scan(&self) -> Result<BoxStream<'static, Result<RecordBatch>>> {

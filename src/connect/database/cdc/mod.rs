@@ -33,10 +33,10 @@ pub use verify::{RowDifference, StoredCopy, TableComparison, verify};
 
 use super::{mongodb, mysql, postgres};
 use crate::{ReaderStart, SourceCheckpoints, SourceReader};
-use async_trait::async_trait;
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_types::{Error, ObjectId, Result};
+use futures::future::BoxFuture;
 use options::{CdcProduct, CdcSourceOptions};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -60,25 +60,24 @@ pub struct CdcContext {
 }
 
 /// The engine operations that a CDC reader calls.
-#[async_trait]
 pub trait CdcHost: SourceCheckpoints {
     /// Alters a table, unless it has changed. The statement completes even if the future is dropped.
-    async fn migrate(&self, table: Arc<Relation>, migration: TableMigration) -> Result<()>;
+    fn migrate(&self, table: Arc<Relation>, migration: TableMigration) -> BoxFuture<'_, Result<()>>;
 
     /// Runs a statement to completion with the privileges of the source's owner.
-    async fn execute_as_owner(&self, statement: String) -> Result<()>;
+    fn execute_as_owner(&self, statement: String) -> BoxFuture<'_, Result<()>>;
 
     /// Whether a table has rejected a value since its snapshot began, as of the last durable checkpoint.
-    async fn has_rejected_values(&self, table: ObjectId) -> Result<bool>;
+    fn has_rejected_values(&self, table: ObjectId) -> BoxFuture<'_, Result<bool>>;
 
     /// Whether a table has rows in `eddy_catalog.errors`.
-    async fn has_error_records(&self, table: ObjectId) -> Result<bool>;
+    fn has_error_records(&self, table: ObjectId) -> BoxFuture<'_, Result<bool>>;
 
     /// Sets or clears entries in [`Catalog::faults`].
-    async fn set_faults(&self, faults: Vec<(ObjectId, Option<RelationFault>)>) -> Result<()>;
+    fn set_faults(&self, faults: Vec<(ObjectId, Option<RelationFault>)>) -> BoxFuture<'_, Result<()>>;
 
     /// Sets or clears the source's entry in [`Catalog::incomplete`].
-    async fn set_incomplete(&self, is_incomplete: bool) -> Result<()>;
+    fn set_incomplete(&self, is_incomplete: bool) -> BoxFuture<'_, Result<()>>;
 }
 
 /// Opens a source's reader. It enforces the rate limit itself, and keeps measuring lag while paused.

@@ -17,7 +17,6 @@ use super::table::{CdcTableState, SnapshotPhase};
 use crate::Offsets;
 use crate::database::{mongodb, mysql, postgres};
 use arrow::array::{Array, RecordBatch};
-use async_trait::async_trait;
 use eddyline_env::clock;
 use eddyline_formats::changes::{CdcValue, for_each_record, next_value, push_value, record};
 use eddyline_formats::convert::DatumColumn;
@@ -25,6 +24,7 @@ use eddyline_protocol::{ColumnDef, ConnectorSpec, Relation};
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -40,10 +40,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const ATTEMPTS: usize = 200;
 
 /// The local copy of the table.
-#[async_trait]
 pub trait StoredCopy: Send + Sync {
     /// Pins the last durable checkpoint, and returns the source's offsets in it.
-    async fn pin(&mut self) -> Result<Offsets>;
+    fn pin(&mut self) -> BoxFuture<'_, Result<Offsets>>;
 
     /// The rows of that checkpoint, with the columns of the table's connector.
     fn scan(&self) -> Result<BoxStream<'static, Result<RecordBatch>>>;
