@@ -1,4 +1,4 @@
-//! Records the commit that `eddyline --version` names.
+//! Records the commit that `eddyline --version` names, and whether the build is optimised.
 
 use std::path::Path;
 use std::process::Command;
@@ -23,4 +23,8 @@ fn main() {
     }
     let commit = git(&["rev-parse", "--short=7", "HEAD"]).unwrap_or_else(|| "unknown commit".into());
     println!("cargo::rustc-env=BUILD_COMMIT={commit}");
+    println!("cargo::rustc-check-cfg=cfg(unoptimised)");
+    if std::env::var("OPT_LEVEL").as_deref() == Ok("0") && std::env::var("PROFILE").as_deref() == Ok("debug") {
+        println!("cargo::rustc-cfg=unoptimised");
+    }
 }

@@ -4,6 +4,7 @@
 //! subcommands: [`demo`], [`shell`] with [`trust`], [`mod@bench`].
 
 pub mod bench;
+mod build_profile;
 pub mod config;
 pub mod demo;
 pub mod logging;

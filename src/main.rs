@@ -8,6 +8,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 mod heap_unsafe;
+mod stacks_unsafe;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -63,6 +64,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    stacks_unsafe::scale_default_size();
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return usage(&error),

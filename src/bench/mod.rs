@@ -30,6 +30,9 @@ enum BenchCommand {
 
 /// Runs a benchmark.
 pub fn run(args: BenchArgs) -> ExitCode {
+    if !matches!(&args.bench, BenchCommand::Nexmark(nexmark) if nexmark.is_child) {
+        crate::build_profile::warn_if_unoptimised();
+    }
     let done = match args.bench {
         BenchCommand::Nexmark(args) => nexmark::run(args),
         BenchCommand::Latency(args) => latency::run(&args),

@@ -107,6 +107,9 @@ pub struct NexmarkArgs {
     /// Print one JSON object per query
     #[arg(long)]
     json: bool,
+    /// Set for the process that runs one query of several
+    #[arg(long = "child", hide = true)]
+    pub(super) is_child: bool,
     #[command(flatten)]
     flags: Flags,
 }
@@ -131,7 +134,7 @@ pub fn run(args: NexmarkArgs) -> Result<()> {
             Some(i) => words[i] = format!("--queries={name}"),
             None => words.extend(["--queries".to_owned(), name.clone()]),
         }
-        let status = Command::new(&program).args(words).status()?;
+        let status = Command::new(&program).args(words).arg("--child").status()?;
         if !status.success() {
             bail!("{name} failed");
         }

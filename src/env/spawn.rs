@@ -31,22 +31,26 @@ struct DedicatedRuntime {
 /// Threads for queries: many more than cores, so that short queries find one free and the operating system shares the cores out.
 const QUERY_THREADS: usize = 64;
 
+/// Unoptimised code has much larger frames, and must reach the same nesting limits. Every stack but the deep ones grows by this factor.
+pub const STACK_FACTOR: usize = if cfg!(debug_assertions) { 8 } else { 1 };
+const STACK_BYTES: usize = (8 << 20) * STACK_FACTOR;
+
 /// The stack that the deepest statement needs. The kernel counts all of it as committed memory, so few threads have one.
 pub const DEEP_STACK_BYTES: usize = 256 << 20;
 
 /// With a niceness of 10.
 static QUERIES: DedicatedRuntime =
-    DedicatedRuntime { runtime: OnceLock::new(), name: "query", threads: Some(QUERY_THREADS), priority: 25, stack_bytes: 16 << 20 };
+    DedicatedRuntime { runtime: OnceLock::new(), name: "query", threads: Some(QUERY_THREADS), priority: 25, stack_bytes: 2 * STACK_BYTES };
 /// The same for deep plans, which are walked by recursion.
 static DEEP_QUERIES: DedicatedRuntime =
     DedicatedRuntime { runtime: OnceLock::new(), name: "deep-query", threads: Some(4), priority: 25, stack_bytes: DEEP_STACK_BYTES };
 /// With a niceness of 5, so that shards process rows before sources read more.
 static SOURCES: DedicatedRuntime =
-    DedicatedRuntime { runtime: OnceLock::new(), name: "source", threads: None, priority: 37, stack_bytes: 8 << 20 };
+    DedicatedRuntime { runtime: OnceLock::new(), name: "source", threads: None, priority: 37, stack_bytes: STACK_BYTES };
 
 /// With the priority of the shards, which wait for them.
 static STATE_READS: DedicatedRuntime =
-    DedicatedRuntime { runtime: OnceLock::new(), name: "state-read", threads: None, priority: 50, stack_bytes: 8 << 20 };
+    DedicatedRuntime { runtime: OnceLock::new(), name: "state-read", threads: None, priority: 50, stack_bytes: STACK_BYTES };
 
 thread_local! {
     static IS_DEDICATED_THREAD: Cell<bool> = const { Cell::new(false) };
@@ -301,7 +305,7 @@ fn blocking_pool(pool: &OnceLock<Runtime>, shared: &Handle) -> Handle {
         return shared.clone();
     }
     let build =
-        || Builder::new_current_thread().thread_name("blocking").thread_stack_size(8 << 20).build().expect("a runtime without threads");
+        || Builder::new_current_thread().thread_name("blocking").thread_stack_size(STACK_BYTES).build().expect("a runtime without threads");
     pool.get_or_init(build).handle().clone()
 }
 

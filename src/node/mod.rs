@@ -182,6 +182,7 @@ impl Node {
 
     /// Prints the startup banner with the node's addresses.
     pub fn greet(&self) {
+        crate::build_profile::warn_if_unoptimised();
         let (pg, is_alone) = (self.pg_address(), self.config.cluster.is_none());
         let roles: Vec<String> = self.core.roles.iter().map(ToString::to_string).collect();
         let node = if is_alone { String::new() } else { format!(" node {} ({})", self.core.node, roles.join(", ")) };

@@ -178,6 +178,19 @@ async fn a_diagnosis_has_stats_and_no_rows() {
 }
 
 #[test]
+fn only_an_unoptimised_build_says_so_and_only_once() {
+    let notices = |words: &[&str]| {
+        let output = output(words);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).lines().filter(|line| line.contains("unoptimised") && line.contains("--release")).count()
+    };
+    let expected = usize::from(cfg!(unoptimised));
+    assert_eq!(notices(&["demo", "--seconds", "1", "--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]), expected);
+    assert_eq!(notices(&["bench", "nexmark", "--queries", "q0,q1", "--events", "1000"]), expected);
+    assert_eq!(notices(&["config"]), 0);
+}
+
+#[test]
 fn the_demo_takes_a_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data").display().to_string();

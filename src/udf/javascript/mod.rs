@@ -23,8 +23,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use values::{ArgumentColumn, ConversionError, Intrinsics, ResultReader, ResultValue};
 
-const SCRIPT_STACK_BYTES: usize = 1 << 20;
-const THREAD_STACK_BYTES: usize = 8 << 20;
+const SCRIPT_STACK_BYTES: usize = (1 << 20) * eddyline_env::spawn::STACK_FACTOR;
+const THREAD_STACK_BYTES: usize = 8 * SCRIPT_STACK_BYTES;
 /// A request returns early when its results have this size.
 const RESULT_BYTES: usize = 64 << 20;
 /// Some built-in functions cannot be interrupted. The thread is abandoned when a call is overdue by this much.
