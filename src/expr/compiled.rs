@@ -296,6 +296,26 @@ mod tests {
         CompiledExpr::compile(&encode(&expr, &schema).unwrap(), &batch.schema()).unwrap()
     }
 
+    /// The first release stored calls of DataFusion's functions, which the build no longer contains.
+    #[test]
+    fn stored_calls_of_hash_functions_keep_their_results() {
+        let batch = batch(vec![None], vec![None], vec![Some("abc")]);
+        let call = |name: &str, args: Vec<Expr>| crate::registry::scalar(name).unwrap().call(args);
+        let shown = |expr: Expr| {
+            let values = compile(expr, &batch).evaluate_strict(&batch).unwrap();
+            arrow::util::display::array_value_to_string(&values, 0).unwrap()
+        };
+        for (name, start) in
+            [("md5", "90015098"), ("sha224", "23097d22"), ("sha256", "ba7816bf"), ("sha384", "cb00753f"), ("sha512", "ddaf35a1")]
+        {
+            for of in [DataType::Utf8, DataType::Utf8View, DataType::Binary] {
+                let argument = cast(col("s"), of.clone());
+                assert!(shown(call(name, vec![argument.clone()])).starts_with(start), "{name}({of})");
+                assert!(shown(call("digest", vec![argument, lit(name)])).starts_with(start), "digest({of}, {name})");
+            }
+        }
+    }
+
     #[test]
     fn results_keep_the_type_that_a_plan_was_made_with() {
         let batch = batch(vec![Some(1), None], vec![Some(2), Some(3)], vec![None, None]);

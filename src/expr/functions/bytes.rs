@@ -178,6 +178,16 @@ pub(super) fn all() -> Vec<Overload> {
     }
 }
 
+/// Signatures of DataFusion's hash functions that PostgreSQL lacks. Only plans stored by the first release call them.
+pub(super) fn stored_only() -> Vec<Overload> {
+    functions! {
+        "sha224"(text: Text) -> Bytea { Sha224::digest(text).to_vec() }
+        "sha256"(text: Text) -> Bytea { Sha256::digest(text).to_vec() }
+        "sha384"(text: Text) -> Bytea { Sha384::digest(text).to_vec() }
+        "sha512"(text: Text) -> Bytea { Sha512::digest(text).to_vec() }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

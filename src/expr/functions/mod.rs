@@ -169,6 +169,8 @@ fn by_name(overloads: impl Iterator<Item = Overload>) -> OverloadsByName {
 static LEGACY: LazyLock<OverloadsByName> =
     LazyLock::new(|| by_name([crate::legacy::functions::all(), series::legacy(), json::legacy()].into_iter().flatten()));
 
+static STORED_ONLY: LazyLock<OverloadsByName> = LazyLock::new(|| by_name(bytes::stored_only().into_iter()));
+
 /// Whether a legacy function needs a name of its own. The others are told from today's by the storage of their `numeric` arguments.
 fn is_revised(name: &str) -> bool {
     LEGACY.get(name).is_some_and(|overloads| !overloads[0].args.contains(&ArgType::LegacyNumeric))
@@ -283,7 +285,11 @@ impl OverloadedFunction {
         {
             return resolve(self.name, legacy, args);
         }
-        found.or_else(|e| resolve(self.name, &self.overloads, &args.iter().map(narrow).collect::<Vec<_>>()).map_err(|_| e))
+        found.or_else(|error| {
+            let narrowed: Vec<DataType> = args.iter().map(narrow).collect();
+            let stored_only = || resolve(self.name, STORED_ONLY.get(self.name)?, args).ok();
+            resolve(self.name, &self.overloads, &narrowed).ok().or_else(stored_only).ok_or(error)
+        })
     }
 }
 
