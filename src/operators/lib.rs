@@ -23,8 +23,6 @@ pub mod recursion;
 pub mod row_errors;
 pub mod sink;
 pub mod state;
-#[cfg(test)]
-mod testing;
 pub mod time;
 
 pub use eddyline_expr::memory::limit as process_memory_limit;

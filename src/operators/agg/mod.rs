@@ -14,7 +14,7 @@ mod cache_miss;
 mod call;
 mod counts;
 mod distinct;
-pub(crate) mod functions;
+mod functions;
 mod multiset;
 mod partial;
 mod records;

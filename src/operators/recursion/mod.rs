@@ -64,7 +64,7 @@ impl RecursionOperator {
         Ok(RecursionOperator { term, rows, phase: RecursionPhase::Start, barrier: None, max_rounds: MAX_ROUNDS, max_rows: MAX_ROWS })
     }
 
-    #[cfg(test)]
+    /// Replaces the limits of rounds and rows, which a test cannot reach otherwise.
     pub fn with_limits(self, max_rounds: u64, max_rows: u64) -> Self {
         RecursionOperator { max_rounds, max_rows, ..self }
     }

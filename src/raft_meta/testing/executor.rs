@@ -1,9 +1,10 @@
 //! An executor without actors: answers barriers at once, in order, from a task; and a store that only checks the order of versions.
 
+use super::graphs::upload;
 use crate::driver::VersionSink;
 use async_trait::async_trait;
 use eddyline_protocol::control::{BuildRequest, ExecutorEvent, ShardExecutor};
-use eddyline_protocol::{Barrier, BarrierKind, SstInfo, StoreVersion, TableDesc, VersionDelta};
+use eddyline_protocol::{Barrier, BarrierKind, StoreVersion, TableDesc};
 use eddyline_types::{DomainId, Epoch, Error, JobId, Result};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,8 +36,6 @@ pub(crate) struct FakeExecutor {
     events: mpsc::UnboundedSender<ExecutorEvent>,
     upload_delay: Duration,
 }
-
-static OBJECTS: AtomicU64 = AtomicU64::new(0);
 
 impl FakeExecutor {
     pub fn new(upload_delay: Duration) -> (Arc<Self>, mpsc::UnboundedReceiver<ExecutorEvent>) {
@@ -105,13 +104,6 @@ impl ShardExecutor for FakeExecutor {
             calls.running.remove(&job);
         }
     }
-}
-
-/// A delta with one file.
-pub(crate) fn upload(epoch: Epoch) -> VersionDelta {
-    let object = format!("sst-{}", OBJECTS.fetch_add(1, Ordering::Relaxed));
-    let sst = SstInfo { object, size_bytes: 1, rows: 1, tombstones: 0, tables: vec![], epochs: (epoch, epoch) };
-    VersionDelta { added: vec![(0, sst)], ..VersionDelta::default() }
 }
 
 /// Checks that versions come in order.

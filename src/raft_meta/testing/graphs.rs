@@ -1,13 +1,14 @@
-//! Small relations and graphs.
+//! Small relations, graphs and uploads. `tests/simulation` includes this file too.
 
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_protocol::plan::{
     EdgeFrom, FragmentGraph, FragmentHead, MaterializeMode, MaterializeNode, OperatorKind, OperatorNode, Parallelism,
 };
 use eddyline_protocol::table::KeyColumn;
-use eddyline_protocol::{ColumnDef, Dispatch, Edge, Fragment, Relation, RelationKind, TableDesc};
-use eddyline_types::{EdgeId, FragmentId, JobId, ObjectId, OperatorId, TableId};
+use eddyline_protocol::{ColumnDef, Dispatch, Edge, Fragment, Relation, RelationKind, SstInfo, TableDesc, VersionDelta};
+use eddyline_types::{EdgeId, Epoch, FragmentId, JobId, ObjectId, OperatorId, TableId};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A table (reads nothing) or a materialized view over others.
 pub(crate) fn relation(name: &str, reads: &[ObjectId]) -> Relation {
@@ -82,4 +83,12 @@ pub(crate) fn graph(reads: &[ObjectId]) -> FragmentGraph {
         .collect();
     let tables = (1..=2 + reads.len() as u32).map(table).collect();
     FragmentGraph { fragments, edges, tables, output: Some(FragmentId(1)), errors_table: TableId(2), expiries: Vec::new() }
+}
+
+/// A delta with one file.
+pub(crate) fn upload(epoch: Epoch) -> VersionDelta {
+    static OBJECTS: AtomicU64 = AtomicU64::new(0);
+    let object = format!("sst-{}", OBJECTS.fetch_add(1, Ordering::Relaxed));
+    let sst = SstInfo { object, size_bytes: 1, rows: 1, tombstones: 0, tables: vec![], epochs: (epoch, epoch) };
+    VersionDelta { added: vec![(0, sst)], ..VersionDelta::default() }
 }

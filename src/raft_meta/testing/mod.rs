@@ -4,7 +4,6 @@ mod crash;
 mod executor;
 mod graphs;
 mod live;
-mod simulation;
 
 pub(crate) use executor::{FakeExecutor, FakeStore};
 pub(crate) use graphs::{graph, relation};

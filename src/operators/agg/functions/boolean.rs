@@ -40,8 +40,3 @@ impl IncrementalAggregate for BooleanAggregate {
         Ok(Arc::new(records.iter().map(result).collect::<BooleanArray>()))
     }
 }
-
-#[cfg(test)]
-pub fn model(is_or: bool, values: &[i64]) -> String {
-    if is_or { values.iter().any(|v| v % 2 == 0) } else { values.iter().all(|v| v % 2 == 0) }.to_string()
-}

@@ -38,8 +38,3 @@ impl IncrementalAggregate for CountAggregate {
         Ok(records.counts(0))
     }
 }
-
-#[cfg(test)]
-pub fn model(values: &[i64]) -> String {
-    values.len().to_string()
-}

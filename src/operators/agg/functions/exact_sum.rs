@@ -183,9 +183,3 @@ fn range(output: &DataType) -> Result<std::ops::RangeInclusive<i256>> {
         other => return Err(Error::internal(format!("a sum does not give {other}"))),
     })
 }
-
-#[cfg(test)]
-pub fn model(is_average: bool, of: &DataType, values: &[i64]) -> String {
-    let sum: i64 = values.iter().sum();
-    if is_average { format!("{:?}", sum as f64 / values.len() as f64) } else { crate::testing::rows::text(of, Some(sum)) }
-}

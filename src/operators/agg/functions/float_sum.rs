@@ -107,8 +107,3 @@ impl IncrementalAggregate for FloatSum {
         Ok(())
     }
 }
-
-#[cfg(test)]
-pub fn model(is_average: bool, values: &[i64]) -> String {
-    format!("{:?}", values.iter().sum::<i64>() as f64 / 2.0 / if is_average { values.len() as f64 } else { 1.0 })
-}

@@ -100,8 +100,3 @@ impl IncrementalAggregate for MinMaxAggregate {
         self.bytes.memory_bytes()
     }
 }
-
-#[cfg(test)]
-pub fn model(is_max: bool, of: &DataType, sorted: &[i64]) -> String {
-    crate::testing::rows::text(of, if is_max { sorted.last() } else { sorted.first() }.copied())
-}

@@ -77,23 +77,3 @@ pub fn of_call(call: &AggCall, argument: Option<&DataType>) -> Result<Option<Box
         (_, _) => return Ok(None),
     }))
 }
-
-/// The result as text, computed naively from the test values of the arguments.
-#[cfg(test)]
-pub fn model(function: AggFunction, of: &DataType, rows: &[(i64, i64)]) -> String {
-    let mut values: Vec<i64> = rows.iter().map(|row| row.0).collect();
-    match of {
-        DataType::Utf8 => values.sort_by_key(|value| value.to_string()),
-        _ => values.sort_unstable(),
-    }
-    match function {
-        AggFunction::Count => count::model(&values),
-        _ if values.is_empty() => "NULL".into(),
-        AggFunction::Sum | AggFunction::Avg if of.is_floating() => float_sum::model(function == AggFunction::Avg, &values),
-        AggFunction::Sum | AggFunction::Avg => exact_sum::model(function == AggFunction::Avg, of, &values),
-        AggFunction::Min | AggFunction::Max => min_max::model(function == AggFunction::Max, of, &values),
-        AggFunction::BoolAnd | AggFunction::BoolOr => boolean::model(function == AggFunction::BoolOr, &values),
-        AggFunction::OrderedSet(set) => ordered_set::model(set, of, values),
-        AggFunction::CoMoment(_) => moments::model(rows),
-    }
-}

@@ -115,13 +115,6 @@ impl IncrementalAggregate for CoMoment {
     }
 }
 
-/// Test values are halves, and small enough for one rounding only.
-#[cfg(test)]
-pub fn model(pairs: &[(i64, i64)]) -> String {
-    let (count, sum) = (pairs.len() as i64, |term: fn(&(i64, i64)) -> i64| pairs.iter().map(term).sum::<i64>());
-    format!("{:?}", (count * sum(|(x, y)| x * y) - sum(|pair| pair.0) * sum(|pair| pair.1)) as f64 / (4 * count) as f64)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

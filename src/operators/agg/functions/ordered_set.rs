@@ -80,23 +80,3 @@ impl IncrementalAggregate for IncrementalOrderedSet {
         self.result.memory_bytes()
     }
 }
-
-#[cfg(test)]
-pub fn model(call: OrderedSetCall, of: &DataType, mut sorted: Vec<i64>) -> String {
-    if call.descending {
-        sorted.reverse();
-    }
-    let count = sorted.len() as f64;
-    let value = match call.kind {
-        OrderedSetKind::Mode => sorted.chunk_by(|a, b| a == b).rev().max_by_key(|run| run.len()).map(|run| run[0]),
-        OrderedSetKind::Discrete(fraction) => {
-            (1..).zip(&sorted).find(|(n, _)| f64::from(*n) >= f64::from_bits(fraction) * count).map(|n| *n.1)
-        }
-        OrderedSetKind::Continuous(fraction) => {
-            let rank = f64::from_bits(fraction) * (count - 1.0);
-            let [low, high] = [rank.floor(), rank.ceil()].map(|at| sorted[at as usize] as f64 / 2.0);
-            return format!("{:?}", low + (high - low) * rank.fract());
-        }
-    };
-    crate::testing::rows::text(of, value)
-}

@@ -2,12 +2,12 @@
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{TextBag, accumulate, chunk, schema};
-use crate::linear::{FilterOperator, ProjectOperator, RowIdGenerator};
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::logical_expr::Expr as Logical;
 use datafusion::prelude::{col, lit};
 use eddyline_expr::operators::Arithmetic;
+use eddyline_operators::linear::{FilterOperator, ProjectOperator, RowIdGenerator};
 use eddyline_protocol::{BarrierKind, Expr};
 
 const INT: DataType = DataType::Int64;

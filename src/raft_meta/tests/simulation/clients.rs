@@ -1,14 +1,14 @@
 //! Simulated client and operator requests, and checks of their replies.
 
 use super::MetaSimulation;
-use crate::command::NewRelation;
-use crate::coordinator::{CoordinatorEvent, MetaReply, ReplyTicket};
-use crate::request::MetaRequest;
-use crate::testing::{graph, relation};
+use super::graphs::{graph, relation};
 use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::ExecutorEvent;
 use eddyline_protocol::{ColumnDef, JobStatus, Relation, RelationKind};
+use eddyline_raft_meta::command::NewRelation;
+use eddyline_raft_meta::coordinator::{CoordinatorEvent, MetaReply, ReplyTicket};
+use eddyline_raft_meta::request::MetaRequest;
 use eddyline_types::{Epoch, Error, JobId, NodeId, ObjectId, SqlState};
 use rand::RngExt;
 use rand::seq::IndexedRandom;

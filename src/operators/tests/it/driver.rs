@@ -1,8 +1,8 @@
 //! Simulates an operator's task: serves state from in-memory tables, tracks the last checkpoint and injects crashes.
 
-use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{Array, BinaryArray, RecordBatch};
 use arrow::compute;
+use eddyline_operators::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc};
 use eddyline_types::{Chunk, DomainId, Epoch, TableId};

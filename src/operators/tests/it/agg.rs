@@ -2,8 +2,8 @@
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{ModelBag, ModelRow, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
-use crate::agg::{HashAgg, PartialAgg};
 use arrow::datatypes::DataType;
+use eddyline_operators::agg::{HashAgg, PartialAgg};
 use eddyline_protocol::BarrierKind;
 use eddyline_protocol::TableDesc;
 use eddyline_protocol::plan::{AggCall, AggFunction, AggNode, OrderedSetCall, OrderedSetKind, PartialAggNode};
@@ -119,7 +119,7 @@ impl AggCase {
             values.sort();
             values.dedup();
         }
-        crate::agg::functions::model(call.function, &call.argument.map_or(INT, |c| self.columns[c].1.clone()), &values)
+        super::agg_model::model(call.function, &call.argument.map_or(INT, |c| self.columns[c].1.clone()), &values)
     }
 }
 

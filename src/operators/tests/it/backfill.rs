@@ -2,9 +2,9 @@
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{ModelRow, TextBag, accumulate, chunk, random_row, schema, table};
-use crate::backfill::{BackfillOperator, BackfillSpec};
-use crate::materialize::{MultisetMaterializer, OverwriteMaterializer};
 use arrow::datatypes::{DataType, Field, Schema};
+use eddyline_operators::backfill::{BackfillOperator, BackfillSpec};
+use eddyline_operators::materialize::{MultisetMaterializer, OverwriteMaterializer};
 use eddyline_protocol::{BarrierKind, TableDesc};
 use eddyline_types::{Chunk, TableId};
 use rand::RngExt;
@@ -78,7 +78,7 @@ impl BackfillFixture {
         let mut bag = TextBag::new();
         let rows = batch.project(&[1, 0]).unwrap();
         let chunk = if weighted {
-            let (_, weights) = crate::state::arena::split_weights(&batch).unwrap();
+            let (_, weights) = eddyline_operators::state::arena::split_weights(&batch).unwrap();
             Chunk::compacted(rows, weights).unwrap()
         } else {
             Chunk::append_only(rows)

@@ -2,9 +2,9 @@
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{ModelBag, ModelRow, TextBag, accumulate, chunk, random_changes, random_row, schema, table};
-use crate::materialize::{KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer};
 use arrow::array::Array;
 use arrow::datatypes::DataType;
+use eddyline_operators::materialize::{KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer};
 use eddyline_protocol::BarrierKind;
 use eddyline_types::{Chunk, TableId};
 use rand::RngExt;
@@ -22,7 +22,7 @@ fn stored(driver: &OperatorDriver, weighted: bool) -> TextBag {
     let mut bag = TextBag::new();
     let batch = driver.tables.batch(T);
     let chunk = if weighted {
-        let (_, weights) = crate::state::arena::split_weights(&batch).unwrap();
+        let (_, weights) = eddyline_operators::state::arena::split_weights(&batch).unwrap();
         Chunk::compacted(batch.project(&[0, 1]).unwrap(), weights).unwrap()
     } else {
         Chunk::append_only(batch)

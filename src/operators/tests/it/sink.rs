@@ -1,9 +1,9 @@
 //! The truncation of a sink's log.
 
-use crate::sink::{SinkLogProgress, SinkLogWriter};
-use crate::{OpContext, Operator};
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow::datatypes::{Field, Schema};
+use eddyline_operators::sink::{SinkLogProgress, SinkLogWriter};
+use eddyline_operators::{OpContext, Operator};
 use eddyline_protocol::plan::{SinkLog, SinkMode};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};

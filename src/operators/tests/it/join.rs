@@ -2,9 +2,9 @@
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{ModelBag, ModelRow, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
-use crate::join::HashJoin;
 use arrow::datatypes::DataType;
 use datafusion::prelude::col;
+use eddyline_operators::join::HashJoin;
 use eddyline_protocol::plan::{JoinKind, JoinNode, JoinSide};
 use eddyline_protocol::{BarrierKind, Expr};
 use eddyline_types::{EdgeId, TableId};

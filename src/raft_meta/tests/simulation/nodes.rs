@@ -1,10 +1,10 @@
 //! Simulated compute nodes: they build, pass barriers, upload, fail, crash, and deliver stale messages after a partition.
 
+use super::graphs::upload;
 use super::{MetaSimulation, ScheduledEvent};
-use crate::coordinator::{BuildTarget, CoordinatorEvent};
-use crate::testing::executor::upload;
 use eddyline_protocol::control::{BuildRequest, ExecutorEvent};
 use eddyline_protocol::{Barrier, BarrierKind, BarrierMutation, Dispatch, EdgeFrom};
+use eddyline_raft_meta::coordinator::{BuildTarget, CoordinatorEvent};
 use eddyline_types::{DomainId, Epoch, Error, JobId, NodeId};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -72,7 +72,7 @@ impl MetaSimulation {
             if self.state.catalog.jobs.contains_key(&id) {
                 assert_eq!(job.state_epoch, self.durable(id), "job {id} starts from its durable epoch");
             }
-            let read = crate::placement::upstream_jobs(&self.state.catalog, &job.job);
+            let read = eddyline_raft_meta::placement::upstream_jobs(&self.state.catalog, &job.job);
             // A backfill that has committed nothing starts over.
             let is_new = job.state_epoch == Epoch::ZERO && job.job.status == eddyline_protocol::JobStatus::Creating;
             for other in build.jobs.iter().filter(|other| read.contains(&other.job.id) && !is_new) {
@@ -107,7 +107,7 @@ impl MetaSimulation {
         let attaches = matches!(barrier.mutation.as_deref(), Some(BarrierMutation::Attach { .. }));
         let started = self.nodes[&node].shards.iter().filter(|(job, shard)| shard.started && !jobs.contains(job));
         for skipped in started.filter_map(|(job, _)| self.state.catalog.jobs.get(job)) {
-            let read = crate::placement::upstream_jobs(&self.state.catalog, skipped);
+            let read = eddyline_raft_meta::placement::upstream_jobs(&self.state.catalog, skipped);
             assert!(!jobs.iter().any(|job| read.contains(job)), "a barrier skips job {}, but not what it reads", skipped.id);
         }
         let mut dead = self.node(node).is_dead;

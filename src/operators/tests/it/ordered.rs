@@ -2,8 +2,8 @@
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{ModelBag, TextBag, accumulate, add, random_changes, schema, table, text};
-use crate::ordered::OrderedOperator;
 use arrow::datatypes::DataType;
+use eddyline_operators::ordered::OrderedOperator;
 use eddyline_protocol::BarrierKind;
 use eddyline_protocol::plan::{OrderedRows, RankFunction, TopNNode};
 use eddyline_types::TableId;

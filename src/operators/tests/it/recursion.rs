@@ -2,9 +2,9 @@
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{ModelBag, ModelRow, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
-use crate::join::HashJoin;
-use crate::recursion::{RecursionOperator, RecursiveTerm, TermStep};
 use arrow::datatypes::DataType;
+use eddyline_operators::join::HashJoin;
+use eddyline_operators::recursion::{RecursionOperator, RecursiveTerm, TermStep};
 use eddyline_protocol::BarrierKind;
 use eddyline_protocol::plan::{JoinKind, JoinNode, JoinSide, RecursionNode};
 use eddyline_types::{EdgeId, TableId};

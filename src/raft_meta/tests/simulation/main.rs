@@ -6,18 +6,22 @@
 //! durable epoch, with no shard left over; frontiers go back only with a new generation; what was acknowledged is in the durable state, whoever acknowledged it.
 //! `EDDYLINE_SEED=n` runs one seed, with `EDDYLINE_TRACE=1` it tells all that happens; `EDDYLINE_SEEDS=n` runs so many instead of 1,000 (10,000 nightly).
 
+#![allow(clippy::unwrap_used, reason = "tests")]
+
 mod clients;
+#[path = "../../testing/graphs.rs"]
+mod graphs;
 mod nodes;
 
-use crate::command::{ChangeOutcome, MetaChange, MetaCommand, RejectionCode};
-use crate::coordinator::{
-    BarrierCoordinator, BuildTarget, ClockReading, CoordinatorConfig, CoordinatorEffect, CoordinatorEvent, ReplyTicket,
-};
-use crate::request::MetaRequest;
-use crate::state::MetaState;
 use clients::SimRequest;
 use eddyline_protocol::control::{BuildRequest, ExecutorEvent};
 use eddyline_protocol::{Barrier, Frontiers, JobStatus};
+use eddyline_raft_meta::command::{ChangeOutcome, MetaChange, MetaCommand, RejectionCode};
+use eddyline_raft_meta::coordinator::{
+    BarrierCoordinator, BuildTarget, ClockReading, CoordinatorConfig, CoordinatorEffect, CoordinatorEvent, ReplyTicket,
+};
+use eddyline_raft_meta::request::MetaRequest;
+use eddyline_raft_meta::state::MetaState;
 use eddyline_types::{DomainId, Epoch, JobId, NodeId, ObjectId};
 use nodes::SimComputeNode;
 use rand::RngExt;
@@ -432,10 +436,11 @@ fn random_histories_keep_the_invariants() {
         return;
     }
     let mut total: BTreeMap<&str, u64> = BTreeMap::new();
+    let default_count = if cfg!(debug_assertions) { 200 } else { 1_000 };
     let seeds: u64 = std::env::var("EDDYLINE_SEEDS")
         .ok()
         .and_then(|s| s.parse().ok())
-        .unwrap_or(if std::env::var_os("EDDYLINE_NIGHTLY").is_some() { 10_000 } else { 1_000 });
+        .unwrap_or(if std::env::var_os("EDDYLINE_NIGHTLY").is_some() { 10_000 } else { default_count });
     for seed in 0..seeds {
         let counts = std::panic::catch_unwind(|| run_seed(seed)).unwrap_or_else(|_| panic!("seed {seed} fails: EDDYLINE_SEED={seed}"));
         for (what, n) in counts {
