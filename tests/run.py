@@ -1,6 +1,7 @@
 """Runs the Python tests against a server binary, or lints everything that is not Rust. Other arguments go to pytest.
 
-    python3 tests/run.py --binary target/release/eddyline
+    python3 tests/run.py --binary target/debug/eddyline
+    python3 tests/run.py --binary target/release/eddyline --full
     python3 tests/run.py --binary target/release/eddyline --nightly tests/clients -k dbt
     python3 tests/run.py --lint
 
@@ -19,8 +20,9 @@ from environments import CACHE, TESTS, InstallError, python_environment
 from lint import lint
 
 PHASES = {"standalone": {}, "cluster": {"TESTED_CLUSTER": "1"}, "models": {"REAL_MODEL": "1"}}
-# The sizes of tests, by phase, where they are not the tests' defaults. The caller's variables override them.
-QUICK_SIZES = {"standalone": {"DDL_SEEDS": "0:33", "TIME_SEEDS": "1:2"}, "cluster": {"TIME_SEEDS": "0:1"}}
+# The sizes of tests, by tier and phase, where they are not the tests' defaults. The caller's variables override them.
+DEV_SIZES = {"standalone": {"DDL_SEEDS": "0:8", "FUNCTION_SEEDS": "3", "HISTORY_SECONDS": "4", "READ_ROUNDS": "3"}}
+FULL_SIZES = {"standalone": {"DDL_SEEDS": "0:33", "TIME_SEEDS": "1:2"}, "cluster": {"TIME_SEEDS": "0:1"}}
 NIGHTLY_SIZES = {
     "standalone": {
         "BANK_SCALE": "5",
@@ -37,7 +39,10 @@ NIGHTLY_SIZES = {
         "TOKEN_SECONDS": "300",
     }
 }
+SIZES = {"dev": DEV_SIZES, "full": FULL_SIZES, "nightly": NIGHTLY_SIZES}
 NIGHTLY_TIMEOUT_SECONDS = 7200
+# `MALLOC_CONF` comes from `.cargo/config.toml`, and is meant for rustc.
+HIDDEN_VARIABLES = ("EDDYLINE_", "PYTHONDONTWRITEBYTECODE", "MALLOC_CONF")
 # pytest's exit status.
 NO_TESTS_COLLECTED = 5
 
@@ -45,20 +50,19 @@ NO_TESTS_COLLECTED = 5
 def variables_for(binary: Path) -> dict[str, str]:
     """The caller's environment without server settings, which would change what is tested."""
     # Compiled modules are cached outside the checkout: every worker imports the same large packages.
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("EDDYLINE_", "PYTHONDONTWRITEBYTECODE"))}
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(HIDDEN_VARIABLES)}
     return inherited | {"TESTED_PROGRAM": str(binary.absolute()), "PYTHONPYCACHEPREFIX": str(CACHE / "pycache")}
 
 
-def run_phase(phase: str, binary: Path, nightly: bool, arguments: list[str]) -> int:
+def run_phase(phase: str, binary: Path, tier: str, arguments: list[str]) -> int:
     python = python_environment("models" if phase == "models" else "tests") / "bin/python"
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    command = [str(python), "-m", "pytest", "-c", str(TESTS / "pytest.ini"), f"--phase={phase}", "-q", "--durations=10"]
+    command = [str(python), "-m", "pytest", "-c", str(TESTS / "pytest.ini"), f"--phase={phase}", f"--tier={tier}", "-q", "--durations=10"]
     # By file, since the tests of a file share database servers and seeded generators.
     command += [f"--numprocesses={cores + 2}", "--dist=loadfile", "--no-loadscope-reorder"]
-    if nightly:
-        command += ["--nightly", f"--timeout={NIGHTLY_TIMEOUT_SECONDS}"]
-    sizes = (NIGHTLY_SIZES if nightly else QUICK_SIZES).get(phase, {})
-    variables = sizes | variables_for(binary) | PHASES[phase]
+    if tier == "nightly":
+        command.append(f"--timeout={NIGHTLY_TIMEOUT_SECONDS}")
+    variables = SIZES[tier].get(phase, {}) | variables_for(binary) | PHASES[phase]
     return subprocess.run([*command, *arguments], cwd=TESTS, env=variables, check=False).returncode
 
 
@@ -69,12 +73,12 @@ def absolute(argument: str) -> str:
     return os.path.join(os.getcwd(), argument) if is_path else argument
 
 
-def run_tests(phases: list[str], binary: Path, nightly: bool, arguments: list[str]) -> int:
+def run_tests(phases: list[str], binary: Path, tier: str, arguments: list[str]) -> int:
     statuses = []
     for phase in phases:
         print(f"pytest, {phase}", flush=True)
         start = time.monotonic()
-        status = run_phase(phase, binary, nightly, [absolute(argument) for argument in arguments])
+        status = run_phase(phase, binary, tier, [absolute(argument) for argument in arguments])
         print(f"pytest, {phase}: {time.monotonic() - start:.0f} s", flush=True)
         # The caller's selection may leave some phases empty, but not all.
         if status != NO_TESTS_COLLECTED or not arguments:
@@ -93,7 +97,10 @@ def main() -> int:
     task = parser.add_mutually_exclusive_group(required=True)
     task.add_argument("--binary", type=Path, help="the server to test")
     task.add_argument("--lint", action="store_true", help="run ruff, mypy, shellcheck, oxlint and tsc")
-    parser.add_argument("--nightly", action="store_true", help="add the nightly tests, with more seeds and longer runs")
+    tiers = parser.add_mutually_exclusive_group()
+    tiers.add_argument("--full", dest="tier", action="store_const", const="full", help="add the tests for a release build")
+    tiers.add_argument("--nightly", dest="tier", action="store_const", const="nightly", help="add all others, with more seeds and longer runs")
+    parser.set_defaults(tier="dev")
     parser.add_argument("--phase", choices=PHASES, help="run only this phase")
     parser.add_argument("--cluster", dest="phase", action="store_const", const="cluster", help="the same as --phase cluster")
     parser.add_argument("--module", help="run a script such as speed.measure in place of pytest")
@@ -104,8 +111,8 @@ def main() -> int:
         parser.error(f"{options.binary} is not a file")
     if options.module:
         return run_module(options.module, options.binary, arguments)
-    phases = [options.phase] if options.phase else [phase for phase in PHASES if options.nightly or phase != "models"]
-    return run_tests(phases, options.binary, options.nightly, arguments)
+    phases = [options.phase] if options.phase else [phase for phase in PHASES if options.tier == "nightly" or phase != "models"]
+    return run_tests(phases, options.binary, options.tier, arguments)
 
 
 if __name__ == "__main__":

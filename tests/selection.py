@@ -8,20 +8,29 @@ from environments import ROOT, TESTS
 
 # Feast's pins conflict with those of the other tests, so only the phase `models` can import these files.
 MODEL_CLIENTS = [TESTS / "models/test_clients.py", TESTS / "models/test_hybrid_search.py"]
+# Each tier contains those before it.
+TIERS = ["dev", "full", "nightly"]
+# The first tier in which a test with the marker runs on a cluster.
+CLUSTER_TIERS = {"cluster_sample": "dev", "cluster_full": "full", "cluster_nightly": "nightly"}
 
 pytest.register_assert_rewrite("harness")
 
 
 def pytest_addoption(parser):
-    parser.addoption("--nightly", action="store_true", help="run the nightly tests too")
+    parser.addoption("--tier", choices=TIERS, default="dev", help="set by run.py")
     parser.addoption("--phase", choices=["standalone", "cluster", "models"], default="standalone", help="set by run.py")
+    parser.addoption("--except", dest="exceptions", action="append", default=[], help="leave out a folder/, a file or a test ID")
+
+
+def includes(options, tier):
+    return TIERS.index(options.tier) >= TIERS.index(tier)
 
 
 class OtherPhaseModule(pytest.Module):
     """A file that is not imported, since this phase lacks its packages."""
 
     def collect(self):
-        if self.config.option.phase == "standalone" and not self.config.option.nightly:
+        if self.config.option.phase == "standalone" and not includes(self.config.option, "nightly"):
             pytest.skip("nightly")
         return []
 
@@ -34,10 +43,17 @@ def pytest_pycollect_makemodule(module_path, parent):
     return None if is_importable else OtherPhaseModule.from_parent(parent, path=module_path)
 
 
+def is_named(item, name):
+    """Unlike pytest's `--deselect`, this does not take `test_ab` for `test_a`."""
+    return item.nodeid == name or item.nodeid.startswith((name.rstrip("/") + "/", f"{name}::", f"{name}["))
+
+
 def is_selected(item, options):
+    if any(is_named(item, name) for name in options.exceptions):
+        return False
     if options.phase == "cluster":
-        closest = next((marker.name for marker in item.iter_markers() if marker.name.startswith("cluster_")), None)
-        return closest == "cluster_sample" or (options.nightly and closest)
+        closest = next((marker.name for marker in item.iter_markers() if marker.name in CLUSTER_TIERS), None)
+        return closest and includes(options, CLUSTER_TIERS[closest])
     return options.phase == "standalone" or item.get_closest_marker("model_clients")
 
 
@@ -45,8 +61,9 @@ def pytest_collection_modifyitems(config, items):
     config.hook.pytest_deselected(items=[item for item in items if not is_selected(item, config.option)])
     items[:] = [item for item in items if is_selected(item, config.option)]
     for item in items:
-        if item.get_closest_marker("nightly") and not config.option.nightly:
-            item.add_marker(pytest.mark.skip("nightly"), append=False)
+        for tier in ("full", "nightly"):
+            if item.get_closest_marker(tier) and not includes(config.option, tier):
+                item.add_marker(pytest.mark.skip(tier), append=False)
         if item.get_closest_marker("needs_shared") and not (ROOT.with_name("shared") / "data/formats").is_dir():
             item.add_marker(pytest.mark.skip("needs ../shared"), append=False)
     long_files = {item.path for item in items if item.get_closest_marker("long")}

@@ -10,7 +10,7 @@ import requests
 
 from harness import ROOT, TIMEOUT, Model, Postgres, Server, new_database, sql_blocks
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 EVERYTHING = """
 CREATE ROLE reader; CREATE SCHEMA "Raw"; CREATE TYPE "Raw".mood AS ENUM ('ok', 'it''s bad'); CREATE TYPE pair AS (a int, m "Raw".mood);
@@ -89,6 +89,7 @@ def test_every_kind_of_object_is_dumped_and_applied(server, tmp_path):
 
 
 @pytest.mark.cluster_nightly
+@pytest.mark.full
 def test_the_examples_are_dumped_and_applied(server, broker, tmp_path, folder):
     postgres = Postgres()
     for database, setup in [
@@ -108,6 +109,7 @@ def test_the_examples_are_dumped_and_applied(server, broker, tmp_path, folder):
     assert_round_trip(server, tmp_path).expect("SELECT count(embedding) FROM passages", [("3",)])
 
 
+@pytest.mark.cluster_sample
 def test_only_the_difference_is_made(server):
     assert len(apply(server, PIPELINE)) == 5
     server.run("INSERT INTO items VALUES (1, 10); FLUSH", "CREATE ROLE reader; GRANT SELECT ON listed TO reader")
@@ -183,6 +185,7 @@ def test_an_ordinary_user_applies_files_as_editors_save_them(server, folder):
 
 
 @pytest.mark.cluster_nightly
+@pytest.mark.full
 def test_pg_dump_runs_beside_sources(server):
     server.run(EVERYTHING, "CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM numbers")
     # A new sink creates the table for its position, which a snapshot from before cannot read.

@@ -7,7 +7,7 @@ import pytest
 
 from harness import Server
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 ROWS = 30_000
 TABLE = f"CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, {ROWS})"
@@ -18,6 +18,7 @@ def counter(server, name):
     return sum(map(int, re.findall(rf"^{name}\S* (\d+)", server.metrics(), re.MULTILINE)))
 
 
+@pytest.mark.cluster_sample
 def test_a_backfill_resumes_after_kills(server):
     server.run(TABLE, SLOWLY % 3000, "CREATE MATERIALIZED VIEW v AS SELECT count(*), sum(id) FROM t")
     assert "still being created" in server.refusal("SELECT * FROM v")[1]
@@ -43,6 +44,7 @@ def test_a_replacement_in_the_background_survives_a_kill(server):
 
 
 @pytest.mark.parametrize("isolation", ["read committed", "repeatable read"])
+@pytest.mark.cluster_sample
 def test_a_dependent_has_the_new_rows_after_wait(tmp_path, isolation):
     server = Server(tmp_path, EDDYLINE_FAILPOINTS="meta.install_version=sleep(50)")
     server.run("CREATE TABLE t AS SELECT generate_series(1, 10) AS id")
@@ -65,6 +67,7 @@ def test_a_cancelled_replacement_leaves_the_old_view(server):
     assert server.rows("SELECT * FROM v") == [(str(ROWS + 1),)] and server.rows("SHOW JOBS") == []
 
 
+@pytest.mark.full
 def test_views_share_a_topic_and_a_replacement_catches_up(server, broker):
     topic = broker.topic(2)
     messages = [json.dumps({"n": n}) for n in range(10_000)]

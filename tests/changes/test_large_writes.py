@@ -12,7 +12,7 @@ import pytest
 
 from harness import Server, Web, connect, state, texts, until
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 ROWS = 10_000
 SERIES = f"generate_series(1, {ROWS}) n"
@@ -89,6 +89,7 @@ def random_statement(rng, template):
 
 @pytest.mark.parametrize("seed", range(FIRST_SEED, LAST_SEED + 1))
 @pytest.mark.cluster_nightly
+@pytest.mark.full
 def test_random_transactions_equal_postgres(tmp_path, postgres, seed):
     rng = random.Random(seed)
     server = spilling(tmp_path)
@@ -117,6 +118,7 @@ def test_random_transactions_equal_postgres(tmp_path, postgres, seed):
     assert not any(fails(query, f"SELECT * FROM v{n}") for n, query in enumerate(VIEWS))
 
 
+@pytest.mark.cluster_sample
 def test_nothing_sees_a_part_of_a_commit(tmp_path):
     server = spilling(tmp_path, "transaction.step@part=sleep(60)")
     received = []
@@ -143,6 +145,7 @@ def test_nothing_sees_a_part_of_a_commit(tmp_path):
 
 
 @pytest.mark.cluster_nightly
+@pytest.mark.full
 def test_a_sink_with_another_key_keeps_moved_rows(tmp_path):
     server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="256MiB")
     server.run(
@@ -168,6 +171,7 @@ def test_rows_of_one_commit_are_not_late(tmp_path):
 
 
 @pytest.mark.parametrize("fault", ["transaction.step@part=error(1)", "transaction.step@part=exit(2)", "temporary_file.append=error(1)"])
+@pytest.mark.cluster_sample
 def test_a_failed_commit_leaves_nothing(tmp_path, fault):
     server = spilling(tmp_path, fault)
     server.run("CREATE TABLE t (id int)", "INSERT INTO t VALUES (0)", "CREATE MATERIALIZED VIEW v AS SELECT count(*) FROM t")
@@ -255,6 +259,7 @@ def test_existing_rows_get_the_time_of_the_transaction(server, prepare):
 
 
 @pytest.mark.cluster_nightly
+@pytest.mark.full
 def test_a_table_larger_than_memory_is_loaded_and_changed(tmp_path):
     server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="512MiB")
     server.run("CREATE TABLE t (id int PRIMARY KEY, v int, body text)")
@@ -274,6 +279,7 @@ def test_rows_that_a_transaction_inserts_before_a_rewrite_can_be_changed(server)
     assert server.rows("SELECT * FROM t") == [("3",)]
 
 
+@pytest.mark.full
 def test_temporal_joins_see_the_whole_commit(tmp_path):
     # A join holds back 2 MiB, which the padded rows exceed.
     server = Server(tmp_path, EDDYLINE_FAILPOINTS="store.spill_early=error", EDDYLINE_MEMORY_LIMIT="128MiB")
@@ -297,6 +303,7 @@ def test_rows_without_a_key_keep_their_order(server):
     assert server.rows("SELECT id, n FROM trades t ASOF JOIN quotes q ON t.at >= q.at") == [(str(ROWS), str(ROWS))]
 
 
+@pytest.mark.full
 def test_an_insert_sorts_more_rows_than_fit_in_memory(tmp_path):
     server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="256MiB")
     server.run("CREATE TABLE t (id serial, n int, pad text)")

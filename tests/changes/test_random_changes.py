@@ -12,7 +12,7 @@ import pytest
 
 from harness import Server, connect, state, texts, until
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 KEYS = range(12)
 # Each has a row for every key. `a` and `b` are inputs, and `c` is a constant.
@@ -118,6 +118,7 @@ class Pipeline:
 @pytest.mark.parametrize("seeds", ["0-8", pytest.param("0-2000", marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("fail_points", ["", "store.spill_early=error"], ids=["whole", "parts"])
 @pytest.mark.cluster_nightly
+@pytest.mark.full
 def test_views_equal_their_models_and_keep_their_state(tmp_path, seeds, fail_points):
     server = Server(tmp_path, EDDYLINE_FAILPOINTS=fail_points)
     for seed in range(*map(int, os.environ.get("SEEDS", seeds).split("-"))):

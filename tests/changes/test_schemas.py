@@ -5,7 +5,7 @@ import pytest
 from changes.test_apply import apply, cli
 from sql_types.oracle import agree
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 SETUP = """CREATE SCHEMA a; CREATE SCHEMA b
     CREATE TYPE a.mood AS ENUM ('ok', 'sad'); CREATE DOMAIN a.size int CHECK (VALUE > 0); CREATE SEQUENCE a.tickets
@@ -17,6 +17,7 @@ SETUP = """CREATE SCHEMA a; CREATE SCHEMA b
 PLACES = "SELECT nspname, relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname IN ('a', 'b', 'c', 'public') AND relkind <> 'm'"
 
 
+@pytest.mark.cluster_sample
 def test_objects_keep_their_meaning(postgres, server):
     agree(postgres, server, SETUP)
     server.run("CREATE MATERIALIZED VIEW a.total AS SELECT count(*) FROM a.t")

@@ -6,7 +6,7 @@ import pytest
 
 from harness import Web, until
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 SALES = [
     "CREATE TABLE prices (id int PRIMARY KEY, price int, stock int, at timestamptz AS proctime())",
@@ -79,6 +79,7 @@ def test_a_subquery_does_not_change_the_tie_of_an_asof_join(server):
     assert len({column(server, query)[0] for query in [*queries, "SELECT v FROM m0", "SELECT v FROM m1"]}) == 1
 
 
+@pytest.mark.cluster_sample
 def test_a_change_keeps_history_lookups_and_processing_times(server):
     server.run(*SALES)
     times = server.rows("SELECT o.at, p.at FROM orders o, prices p")
@@ -153,6 +154,7 @@ def test_a_feed_gets_the_difference(server):
     assert sorted(row[:2] for row in fetched) == [("1", "Delete"), ("3", "Insert"), ("4", "Insert")] and fetched[0][2] == fetched[1][2]
 
 
+@pytest.mark.cluster_sample
 def test_a_sink_is_replaced(server):
     (old, old_rows), (new, new_rows) = receiver(), receiver()
     server.run(
@@ -165,6 +167,7 @@ def test_a_sink_is_replaced(server):
     until(lambda: (old_rows, new_rows), ([{"id": 1}], [{"id": -1}, {"id": -2}]))
 
 
+@pytest.mark.cluster_sample
 def test_a_source_is_replaced_under_its_views(server, folder):
     (folder / "a.json").write_text('{"n": 1, "unused": 1}\n{"n": 2}\n')
     source = f"CREATE OR REPLACE SOURCE s (%s) WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON"

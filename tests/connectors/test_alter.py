@@ -8,7 +8,7 @@ import pytest
 
 from harness import Server, connect, until
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 GENERATED = "(id BIGINT) WITH (connector = 'datagen', datagen.rows.per.second = 1000) FORMAT PLAIN ENCODE JSON"
 VIEW = "MATERIALIZED VIEW v AS SELECT count(*) FROM s"
@@ -24,6 +24,7 @@ def check_paused_and_resume(server, kind="SOURCE"):
     server.expect("TABLE v", paused.__ne__)
 
 
+@pytest.mark.cluster_sample
 def test_a_pause_waits_for_a_slow_node(tmp_path):
     server = Server(tmp_path, EDDYLINE_FAILPOINTS="node.slow_options=error")
     server.run(f"CREATE SOURCE s {GENERATED}", f"CREATE {VIEW}", "CREATE TABLE t (id INT) APPEND ONLY", "CREATE TABLE copy (id INT)")
@@ -77,6 +78,7 @@ def test_a_pause_beside_a_new_column_takes_effect_only_if_committed(tmp_path):
     check_paused_and_resume(server, "TABLE")
 
 
+@pytest.mark.cluster_sample
 def test_concurrent_statements_keep_each_others_options(tmp_path):
     def set_limits():
         with connect(server.url) as other:
@@ -123,6 +125,7 @@ def test_a_connector_forgets_a_column_that_was_rolled_back(tmp_path, folder, col
 
 
 @pytest.mark.parametrize("end", ["ROLLBACK", "COMMIT", "ROLLBACK TO before; COMMIT"])
+@pytest.mark.cluster_sample
 def test_a_connector_reads_the_committed_columns_until_the_commit(tmp_path, folder, end):
     server = Server(tmp_path)
     source = f"WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON"

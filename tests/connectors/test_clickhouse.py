@@ -59,6 +59,7 @@ def test_a_value_arrives_exactly_or_is_rejected(server, clickhouse, proxy):
     until(lambda: clickhouse.rows(f"SELECT twice, {', '.join(f'toString({name})' for name in names)} FROM t"), [(14, *texts)])
 
 
+@pytest.mark.cluster_sample
 def test_each_row_is_appended_once(server, clickhouse, proxy):
     clickhouse.run(f"CREATE TABLE t (n Int32, CONSTRAINT positive CHECK n > 0) {APPENDED}")
     server.run("CREATE TABLE t (n INT) APPEND ONLY", sink(proxy))

@@ -15,8 +15,8 @@ BACKLOG = "SELECT coalesce(sum(backlog), 0) FROM eddy_catalog.sinks"
 ERRORS = "SELECT DISTINCT kind FROM eddy_catalog.errors"
 
 
-def kinds(*, sample, quick, nightly):
-    marked = [(sample, pytest.mark.cluster_sample), (quick, ()), (nightly, pytest.mark.nightly)]
+def kinds(*, sample, full, nightly):
+    marked = [(sample, pytest.mark.cluster_sample), (full, pytest.mark.full), (nightly, pytest.mark.nightly)]
     return pytest.mark.parametrize("kind", [pytest.param(kind, marks=marks) for group, marks in marked for kind in group])
 
 
@@ -68,7 +68,7 @@ def restore(pipeline, folder):
 
 @kinds(
     sample=[peers.MqttSource],
-    quick=[peers.NatsSource, peers.KinesisSource, peers.MongoSource],
+    full=[peers.NatsSource, peers.KinesisSource, peers.MongoSource],
     nightly=[peers.NatsQueueSource, peers.FileSource, peers.KafkaSource, peers.PostgresSource, peers.MySqlSource, peers.IcebergSource],
 )
 def test_source(kind, folder):
@@ -90,7 +90,7 @@ def test_source(kind, folder):
 
 @kinds(
     sample=[peers.NatsSink],
-    quick=[peers.MqttSink, peers.KinesisSink, peers.RedisClusterSink, peers.ClickHouseAppendSink],
+    full=[peers.MqttSink, peers.KinesisSink, peers.RedisClusterSink, peers.ClickHouseAppendSink],
     nightly=[
         *(peers.ClickHouseSink, peers.OpenSearchSink, peers.ElasticsearchSink, peers.FileSink, peers.KafkaSink),
         *(peers.PostgresSink, peers.MySqlSink, peers.RedisSink, peers.HttpSink, peers.IcebergSink),

@@ -9,7 +9,7 @@ import pytest
 from harness import Server, connect, texts, until
 from harness.brokers import Nats
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 PREVIOUS = os.environ.get("TESTED_PREVIOUS_PROGRAM")
 DOUBLED = "g INT GENERATED ALWAYS AS (m * 2) STORED"
@@ -91,6 +91,7 @@ def test_a_table_of_the_same_transaction_reads_a_required_column_at_once(server,
     server.expect("SELECT id, g FROM s", [("2", "14")])
 
 
+@pytest.mark.cluster_sample
 def test_values_get_the_length_and_precision_of_their_columns(server, folder, postgres_server):
     generated = ", ".join(f"g{n} {of} GENERATED ALWAYS AS ({value}) STORED" for n, (of, value) in enumerate(TYPED.items()))
     columns, record = f"(id INT, word TEXT, moment TIMESTAMP, {generated})", {"id": 1, "word": "é    ", "moment": "2024-01-01 10:00:00.678"}

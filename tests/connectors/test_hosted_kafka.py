@@ -67,6 +67,7 @@ def avro(schema, **record):
 
 
 @pytest.mark.cluster_nightly
+@pytest.mark.full
 def test_expiring_tokens_lose_nothing(server, broker, folder):
     endpoint, sts, source = TokenEndpoint(), Sts(LIFETIME), broker.topic()
     proxy = SaslProxy(broker, folder, lambda token: endpoint.issued.get(token) or msk_expiry(token, sts.issued))
@@ -199,6 +200,7 @@ def test_a_row_that_the_broker_rejects_in_a_transaction_is_recorded(server, brok
 @pytest.mark.parametrize("exactly_once", ["true", pytest.param("false", marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("limit", ["quota", pytest.param("queue", marks=pytest.mark.nightly)])
 @pytest.mark.cluster_nightly
+@pytest.mark.full
 def test_a_batch_that_takes_longer_than_the_timeout_is_delivered(server, broker, folder, limit, exactly_once):
     proxy, topic, count = SaslProxy(broker, folder), broker.topic(), 1500
     proxy.bytes_per_second = 100_000
@@ -322,6 +324,7 @@ def test_a_lagging_registry_does_not_speak_for_one_that_is_down(server, broker, 
     server.expect("SELECT cause LIKE '%cannot be reached%' FROM eddy_catalog.health WHERE name = 't'", [("t",)])
 
 
+@pytest.mark.full
 def test_a_registry_that_hangs_does_not_hold_up_the_next(server, broker, registry):
     topic = broker.topic()
     registry.handle("POST", f"/subjects/{topic}-value/versions", {}, json.dumps({"schema": json.dumps(SCHEMA)}))

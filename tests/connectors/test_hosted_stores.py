@@ -22,6 +22,7 @@ def test_redis_may_evict_the_position(server, redis):
     until(lambda: redis.all("row:*"), {"row:1": "2"})
 
 
+@pytest.mark.cluster_sample
 def test_a_slot_of_redis_cluster_moves(server):
     cluster = RedisCluster()
     urls = ", ".join(f'"{node.url[:-2]}"' for node in cluster.nodes)

@@ -18,6 +18,7 @@ def table(kinesis, more=""):
     return f"CREATE TABLE t (id INT PRIMARY KEY, n INT) WITH ({kinesis.options()}{more}) {JSON}"
 
 
+@pytest.mark.cluster_sample
 def test_parents_are_read_before_children_and_latest_skips_nothing(server):
     kinesis = Kinesis(1)
     kinesis.publish([{"id": -1, "n": 0}], age=5)
@@ -62,6 +63,7 @@ def test_an_aggregated_record_is_resumed_in_its_middle(server):
     server.expect("SELECT encode(k, 'escape'), count(*), count(DISTINCT n) FROM t GROUP BY 1 ORDER BY 1", [("even", "500", "500"), ("odd", "500", "500")])
 
 
+@pytest.mark.cluster_sample
 def test_only_failed_records_are_resent_and_keys_keep_their_order(server):
     sts, chance = Sts(900), random.Random(1)
     kinesis = Kinesis(sts=sts)

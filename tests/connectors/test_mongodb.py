@@ -246,6 +246,7 @@ def test_a_restore_loses_what_only_the_snapshot_has_read(server, tmp_path):
     server.source_status("lost")
 
 
+@pytest.mark.full
 def test_the_lag_of_a_frozen_database_outlasts_the_timeout(server, mongo):
     server.run(mongo.source(", timeout = '10s'"))
     server.capture("t")

@@ -37,6 +37,7 @@ def test_messages_that_are_not_durable_come_again(server):
     server.expect("SELECT count(DISTINCT id) FROM t", [("3000",)])
 
 
+@pytest.mark.cluster_sample
 def test_retained_messages_follow_a_table_over_tls(server, folder):
     certificates, port = Certificates(folder), free_port()
     bundle = certificates.bundle("server")

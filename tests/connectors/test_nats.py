@@ -39,6 +39,7 @@ def publish(nats, *ids, subject="events.a", **options):
     nats.publish(subject, [{"id": number} for number in ids], **options)
 
 
+@pytest.mark.cluster_sample
 def test_subjects_metadata_and_starting_points(server, nats):
     publish(nats, 1, headers={"trace": "abc"})
     publish(nats, 2, subject="events.b")

@@ -65,6 +65,7 @@ def transfer(database, stop, seed):
 
 
 @pytest.mark.parametrize("kind", [Postgres, pytest.param(MySql, marks=pytest.mark.nightly), pytest.param(MariaDb, marks=pytest.mark.nightly)])
+@pytest.mark.full
 def test_balances_agree_at_every_read(kind, server):
     database = kind()
     database.use("bank")

@@ -25,6 +25,7 @@ def keyless(database, table):
         database.run(f"ALTER TABLE {table} REPLICA IDENTITY FULL")
 
 
+@pytest.mark.cluster_sample
 def test_a_table_and_its_view_follow_every_kind_of_change(database, server):
     database.run("CREATE TABLE t (a INT, b VARCHAR(9), v INT, PRIMARY KEY (b, a))", "INSERT INTO t VALUES (1, 'x', 1), (2, 'x', 2), (1, 'y', NULL)")
     server.run(database.source())

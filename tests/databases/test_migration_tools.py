@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.cluster_nightly, pytest.mark.long]
 
 
 @pytest.mark.parametrize("tool", [pytest.param("django", marks=pytest.mark.nightly), "alembic"])
+@pytest.mark.full
 def test_a_shop_is_migrated_under_a_view_and_a_sink(database, server, tool):
     url = f"{'postgresql+psycopg' if is_postgres(database) else 'mysql+pymysql'}://root@127.0.0.1:{database.port}/{database.database}"
     command = [sys.executable, Path(__file__).with_name("shop_migrations.py"), tool, url]

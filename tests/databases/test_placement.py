@@ -8,12 +8,13 @@ import pytest
 from databases.test_sinks import UPSERT
 from harness import IS_CLUSTER, Server, until
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 TABLES = ("a", "b", "c", "d")
 NODES = "SELECT DISTINCT name, node FROM eddy_catalog.shards s JOIN eddy_catalog.jobs j ON j.id = s.job WHERE operators ~ '^(Source|Capture)'"
 
 
+@pytest.mark.cluster_sample
 def test_tables_follow_through_drops_rescales_and_the_loss_of_nodes(postgres, server):
     keys = itertools.count()
 
@@ -81,6 +82,7 @@ def test_a_migration_ends_after_its_source_has_moved(postgres, server, keeps_loc
     server.follows(postgres, "SELECT * FROM a")
 
 
+@pytest.mark.cluster_sample
 def test_a_migration_waits_for_the_deletes_of_a_sink_on_any_node(postgres, server):
     postgres.run(*(f"CREATE TABLE {table} (id INT PRIMARY KEY, v INT); INSERT INTO {table} VALUES (1, 1), (2, 2)" for table in TABLES))
     server.run(postgres.source())

@@ -198,6 +198,7 @@ def test_the_slot_advances_while_our_tables_are_quiet_and_goes_with_the_source(p
     assert postgres.rows("SELECT slot_name FROM pg_replication_slots UNION ALL SELECT pubname FROM pg_publication") == []
 
 
+@pytest.mark.full
 def test_a_reader_that_is_held_up_keeps_its_connection(server):
     postgres = Postgres(wal_sender_timeout="2s")
     postgres.run("CREATE TABLE t (id INT PRIMARY KEY, filler TEXT)")

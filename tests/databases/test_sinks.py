@@ -19,6 +19,7 @@ def arrives(server, database, ours, theirs):
     until(lambda: sorted(database.rows(theirs), key=repr), expected)
 
 
+@pytest.mark.cluster_sample
 def test_every_type_arrives_in_a_table_that_is_created(database, server):
     server.run(
         """CREATE TABLE t (id TEXT PRIMARY KEY, "a `b"" c" BOOLEAN, n NUMERIC(10,2), free NUMERIC, r REAL, d FLOAT8, raw BYTEA, doc JSONB, day DATE,
@@ -91,6 +92,7 @@ def test_targets_that_cannot_work_are_refused(database, server):
 
 
 @pytest.mark.parametrize("kind", [Postgres, MySql])
+@pytest.mark.full
 def test_each_change_arrives_once_through_kills_and_an_outage(kind, server):
     """`SINK_OUTAGE_SECONDS` makes it longer."""
     database = kind()
@@ -148,6 +150,7 @@ def test_keys_that_the_target_would_merge_are_rejected(database, server, kind):
 
 
 @pytest.mark.parametrize("action", ["CASCADE", "RESTRICT"])
+@pytest.mark.full
 def test_a_target_that_references_itself_keeps_its_tree(database, server, action):
     database.run(f"CREATE TABLE target (id INT PRIMARY KEY, parent INT, FOREIGN KEY (parent) REFERENCES target (id) ON DELETE {action})")
     database.run("CREATE INDEX parents ON target (parent)")

@@ -43,6 +43,7 @@ def test_a_restored_source_is_lost_until_resnapshot(kind, server):
         server.run("WAIT")
 
 
+@pytest.mark.full
 def test_a_promoted_standby_is_not_lost(server):
     programs = program_folder("TESTED_PGVECTOR", "pgvector", "pgvector", "postgresql")
     primary = Postgres(folder_of_programs=programs)

@@ -46,6 +46,7 @@ def queries(kind):
 
 
 @pytest.mark.parametrize("kind", VALUES)
+@pytest.mark.full
 def test_no_time_stops_a_view(server, kind):
     server.run("SET streaming_parallelism = 1")
     for table in "ab":

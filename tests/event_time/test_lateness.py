@@ -205,6 +205,7 @@ def commit_after_a_later_row(server):
 
 
 @pytest.mark.parametrize("stamp", ["proctime()", "proctime() - INTERVAL '1 hour'"])
+@pytest.mark.full
 def test_rows_stamped_with_proctime_are_never_late(server, stamp):
     server.run(STAMPED.format(stamp), "CREATE MATERIALIZED VIEW counts AS SELECT at, count(*) FROM stamped GROUP BY at EMIT ON WINDOW CLOSE")
 

@@ -17,7 +17,7 @@ import pytest
 from event_time.constructs import Constructs
 from harness import Server, until
 
-pytestmark = [pytest.mark.cluster_sample, pytest.mark.long]
+pytestmark = [pytest.mark.cluster_full, pytest.mark.long]
 
 SEEDS = range(*map(int, os.environ.get("TIME_SEEDS", "0:3").split(":")))
 VIEWS = int(os.environ.get("TIME_VIEWS", "60"))
@@ -217,6 +217,7 @@ class Round:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.full
 def test_views_equal_the_model(seed, tmp_path):
     run = Round(seed, tmp_path / "server")
     try:

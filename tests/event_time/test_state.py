@@ -104,6 +104,7 @@ def test_a_filter_by_the_clock_gives_what_select_gives(server, condition, expect
         assert server.rows(f"SELECT string_agg(n::text, ',' ORDER BY n) FROM {rows}") == [(expected,)]
 
 
+@pytest.mark.full
 def test_an_idle_view_of_the_clock_takes_no_barriers_until_a_row_is_due(server):
     server.run("CREATE TABLE taps (ts TIMESTAMPTZ)", "CREATE MATERIALIZED VIEW v AS SELECT count(*) FROM taps WHERE ts > now()")
     server.run("INSERT INTO taps VALUES (now() + INTERVAL '5 seconds'), (now() + INTERVAL '1 day')")

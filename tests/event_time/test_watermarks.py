@@ -41,6 +41,7 @@ def kafka_counts(server, broker, topic, options):
     server.run(f"CREATE MATERIALIZED VIEW counts AS {COUNTS.format('taps')}")
 
 
+@pytest.mark.cluster_sample
 def test_the_slowest_partition_holds_the_watermark_also_after_a_restart(server, broker):
     topic = broker.topic(3)
     kafka_counts(server, broker, topic, "watermark.idle_timeout = 'off'")

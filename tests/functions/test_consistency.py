@@ -107,7 +107,7 @@ class Workload:
 
 
 @pytest.mark.long
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_views_equal_their_queries_over_the_stored_results(server, postgres, tmp_path):
     workload = Workload(server, postgres, tmp_path / "generation")
     flight = FunctionServer(source(workload.path) + "served = udf(['INT'], 'INT')(f)")

@@ -88,6 +88,7 @@ def test_functions_of_columns_fail_by_row(server):
             server.run("DROP FUNCTION f CASCADE")
 
 
+@pytest.mark.full
 def test_a_looping_function_holds_up_neither_writers_nor_its_removal(server):
     server.run(
         "CREATE FUNCTION f(x int) RETURNS int LANGUAGE javascript AS 'for (;;);' WITH (timeout = '1 hour')",

@@ -193,7 +193,7 @@ AGGREGATES = {
 }
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 @pytest.mark.parametrize("language", AGGREGATES)
 def test_aggregates(server, language):
     body, retraction = AGGREGATES[language]

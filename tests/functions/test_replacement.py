@@ -106,7 +106,7 @@ def test_a_function_that_is_created_again_is_like_a_replacement(server):
     assert server.refusal("INSERT INTO t VALUES (1)")[0] == "23514"
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_unchanged_text_loads_a_new_model(server, tmp_path):
     (model := tmp_path / "model").write_text("1")
     source = f"import os\nM = int(open('{model}').read())\ndef f(x): return [M, os.getpid()]"

@@ -4,9 +4,10 @@ import pytest
 
 from harness import connect, state
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 
+@pytest.mark.cluster_sample
 def test_usage_names_the_costly_operator_and_history_keeps_the_worst(server):
     server.run(
         "CREATE TABLE t (a text) WITH (connector = 'datagen', datagen.rows.per.second = 100)",

@@ -76,7 +76,8 @@ class ChangingView:
             print(f"format {version}, median files and milliseconds of each half:", [list(map(statistics.median, zip(*half, strict=True))) for half in halves])
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
+@pytest.mark.full
 def test_readers_get_the_view_of_each_snapshots_epoch(tmp_path):
     ChangingView(tmp_path).run(6, kills=2)
 

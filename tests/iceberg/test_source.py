@@ -35,7 +35,7 @@ def expect(server, query, rows):
     server.expect(query, lambda found: ordered(found) == ordered([None if value is None else str(value) for value in row] for row in rows))
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_deletes_and_overwrites_of_rows_without_a_key(server, lake_catalog, table):
     options = source(**lake_catalog.options())
     queries = ["SELECT g FROM lake", "SELECT g, max(id), count(*) FROM lake GROUP BY g", "SELECT a.id, b.g FROM lake a JOIN copy b ON a.g = b.id", "SELECT id FROM lake ORDER BY id LIMIT 3"]
@@ -84,6 +84,7 @@ def test_append_only_readers_stop_at_a_delete(server, lake_catalog, table):
     server.expect("SELECT cause FROM eddy_catalog.health WHERE name = 'events'", lambda rows: "deletes rows" in str(rows))
 
 
+@pytest.mark.cluster_sample
 def test_an_overwrite_of_two_snapshots_is_one_change(server, lake_catalog, table):
     table.append(batch(range(20_000)))
     server.run(f"CREATE SOURCE lake (*) {source(**lake_catalog.options())}", "CREATE MATERIALIZED VIEW v AS SELECT count(*), max(id) FROM lake")

@@ -96,12 +96,16 @@ async fn sessions_on_several_frontends_change_the_same_rows_one_after_the_other(
     let error = b.batch_execute("SELECT * FROM c FOR UPDATE NOWAIT").await.expect_err("the row is locked by another frontend");
     assert_eq!(error.code().map(tokio_postgres::error::SqlState::code), Some("55P03"));
     run(&b, "BEGIN; UPDATE c SET n = 0 WHERE k = 2").await;
-    let waits = tokio::spawn(async move { a.batch_execute("UPDATE c SET n = 1 WHERE k = 2; COMMIT").await.map(|()| a) });
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    let error = b.batch_execute("UPDATE c SET n = 2 WHERE k = 1").await.expect_err("both wait for each other");
+    // Each waits for the other. The one whose request arrives last fails.
+    let updates =
+        tokio::join!(a.batch_execute("UPDATE c SET n = 1 WHERE k = 2; COMMIT"), b.batch_execute("UPDATE c SET n = 2 WHERE k = 1; COMMIT"));
+    let (survivor, error, expected) = match updates {
+        (Ok(()), Err(error)) => (&a, error, [["1", "0"], ["2", "1"]]),
+        (Err(error), Ok(())) => (&b, error, [["1", "2"], ["2", "0"]]),
+        other => panic!("exactly one must fail: {other:?}"),
+    };
     assert_eq!(error.code().map(tokio_postgres::error::SqlState::code), Some("40P01"));
-    let a = waits.await.expect("joins").expect("the other one goes on");
-    assert_eq!(rows(&a, "SELECT * FROM c ORDER BY k").await, [["1", "0"], ["2", "1"]]);
+    assert_eq!(rows(survivor, "SELECT * FROM c ORDER BY k").await, expected);
 }
 
 #[tokio::test]
@@ -161,7 +165,7 @@ async fn shards_move_without_a_failed_statement_and_a_new_cluster_goes_on_from_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs ../shared"]
+#[ignore = "needs a release build, needs ../shared"]
 async fn flights_and_nexmark_have_their_results_on_three_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(dir.path(), 1);

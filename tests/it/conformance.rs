@@ -5,7 +5,7 @@
 //! With `EDDYLINE_POSTGRES` and `BLESS=1` the answers are recorded anew. `EDDYLINE_CASES` names one file to run instead of all.
 
 use crate::harness::postgres::PostgresServer;
-use crate::harness::{TestServer, error_text, run};
+use crate::harness::{TestServer, error_text, run, sized};
 use eddyline_expr::rules;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -58,6 +58,11 @@ fn cases(file: &Path) -> Vec<Case> {
         }
     }
     all
+}
+
+/// Every `step`th of the queries that have a plan.
+fn planned_cases(step: usize) -> Vec<Case> {
+    files().iter().flat_map(|file| cases(file)).filter(Case::has_plan).step_by(step).collect()
 }
 
 fn is_ordered(sql: &str) -> bool {
@@ -208,7 +213,7 @@ async fn parameters_give_the_answers_of_constants() {
 #[tokio::test]
 async fn no_optimizer_rule_changes_an_answer() {
     let (_server, client, _dir) = with_tables().await;
-    let all: Vec<Case> = files().iter().flat_map(|file| cases(file)).filter(Case::has_plan).collect();
+    let all = planned_cases(sized(40, 1, 1));
     let without = rules::LOGICAL.iter().chain(&rules::PHYSICAL).map(|rule| format!("SET eddy_disabled_rule = '{rule}'"));
     let mut failures = Vec::new();
     for setting in without.chain(["SET eddy_optimizer = off".to_owned()]) {
@@ -224,7 +229,7 @@ async fn no_optimizer_rule_changes_an_answer() {
 /// Each view is compared with its query after the backfill, and after inserts, updates and deletes. With a PostgreSQL at hand, that runs the query.
 #[tokio::test]
 async fn views_equal_their_queries_under_changes() {
-    let all: Vec<Case> = files().iter().flat_map(|file| cases(file)).filter(Case::has_plan).collect();
+    let all = planned_cases(sized(4, 1, 1));
     let (reference, mut failures) = (PostgresServer::start_if_requested().await, Vec::new());
     for batch in all.chunks(VIEWS_AT_ONCE) {
         let (_server, client, _dir) = with_tables().await;

@@ -1,7 +1,7 @@
 //! Direct plans give the query engine's answers, and PostgreSQL's where one is at hand: with literals and parameters, under changes and after restarts.
 
 use crate::harness::postgres::PostgresServer;
-use crate::harness::{TestServer, nightly, refused, rows, run};
+use crate::harness::{TestServer, refused, rows, run, sized};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio_postgres::Client;
@@ -100,7 +100,7 @@ async fn direct_plans_give_the_answers_of_the_engine() {
     }
     let ((mut direct, mut engine), mut random) = (sessions(&server).await, SmallRng::seed_from_u64(1));
     let mut answered = vec![0; QUERIES.len()];
-    for round in 0..if nightly() { 300 } else { 24 } {
+    for round in 0..sized(8, 24, 300) {
         if round % 8 == 4 {
             server.kill_hard();
             server = TestServer::start(dir.path());

@@ -14,14 +14,10 @@ mod subqueries;
 mod typed;
 
 use crate::harness::postgres::PostgresServer;
-use crate::harness::{TestServer, error_text, nightly, rows};
+use crate::harness::{TestServer, error_text, rows, sized};
 use generator::{RandomView, ViewGenerator};
 use tokio_postgres::Client;
 
-/// Views (cases) that a quick run checks.
-const QUICK_CASES: usize = 480;
-const QUICK_POSTGRES_CASES: usize = 160;
-const NIGHTLY_CASES: usize = 12_000;
 const VIEWS_PER_SEED: usize = 8;
 const STEPS_PER_SEED: usize = 10;
 /// How often a step ends with a crash.
@@ -190,7 +186,7 @@ fn normalize_numbers(mut rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn views_equal_their_batch_answers() {
-    check_views(QUICK_CASES, None).await;
+    check_views(sized(48, 480, 480), None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -199,7 +195,7 @@ async fn random_views_equal_those_of_postgres() {
     let postgres = PostgresServer::start().await;
     let reference = postgres.connect("equivalence").await;
     let given = std::env::var("EDDYLINE_VIEWS").ok().map(|count| count.parse().expect("a number"));
-    check_views(given.unwrap_or(if nightly() { NIGHTLY_CASES } else { QUICK_POSTGRES_CASES }), Some(&reference)).await;
+    check_views(given.unwrap_or(sized(32, 160, 12_000)), Some(&reference)).await;
 }
 
 async fn check_views(count: usize, reference: Option<&Client>) {

@@ -101,7 +101,7 @@ async fn january_from_ndjson() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs ../shared"]
+#[ignore = "needs a release build, needs ../shared"]
 async fn a_year_from_parquet_through_tables() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());

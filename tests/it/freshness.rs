@@ -12,6 +12,7 @@ fn metric(server: &TestServer, name: &str) -> Option<f64> {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn a_stalled_job_reports_lag_and_an_idle_job_does_not() {
     let dir = tempfile::tempdir().expect("a directory");
     // Each barrier of the second job takes that long.

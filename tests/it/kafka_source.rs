@@ -1,11 +1,11 @@
 //! Kafka sources ingest every message once across kills, and report those that cannot be decoded.
 
 use crate::harness::broker::KafkaBroker;
-use crate::harness::{TestServer, refused, rows, run, until};
+use crate::harness::{TIMEOUT, TestServer, refused, rows, run, until};
 use rdkafka::admin::{AdminOptions, NewPartitions};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 fn order(id: u64) -> Option<String> {
     match id % 10_000 {
@@ -73,10 +73,9 @@ async fn every_message_counts_once() {
     assert_eq!(gaps, [["t"]]);
 
     // End offsets are fetched periodically and reported with the rows.
-    let mut left = 100;
+    let deadline = Instant::now() + TIMEOUT;
     while !crate::harness::http::request(&server, "GET", "/metrics", None).1.contains("eddyline_source_lag_messages{job=") {
-        assert!(left > 0, "there is no lag in the metrics");
-        left -= 1;
+        assert!(Instant::now() < deadline, "there is no lag in the metrics");
         broker.produce("orders", (300_000..300_001).map(order));
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

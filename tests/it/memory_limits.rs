@@ -49,6 +49,7 @@ impl LimitedServer {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn views_stream_what_they_do_not_keep() {
     let limited = LimitedServer::start().await;
     for (query, expected) in [
@@ -70,6 +71,7 @@ async fn views_stream_what_they_do_not_keep() {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn a_view_that_cannot_hold_its_rows_fails_alone() {
     for query in ["SELECT id, generate_series(1, n) FROM t", "SELECT id, repeat('x', n) FROM t", "SELECT id, repeat('x', n * 5000) FROM t"]
     {
@@ -86,6 +88,7 @@ async fn a_view_that_cannot_hold_its_rows_fails_alone() {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn windows_that_repeat_large_values_are_refused() {
     for call in [
         "string_agg(repeat('x', 200), ',') OVER (ORDER BY id)",
@@ -99,6 +102,7 @@ async fn windows_that_repeat_large_values_are_refused() {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn a_join_that_multiplies_a_wide_row_is_refused() {
     for join in ["JOIN b USING (n)", "CROSS JOIN b", "ASOF JOIN b ON t.n >= b.n", "JOIN b FOR SYSTEM_TIME AS OF PROCTIME() ON t.n = b.n"] {
         let limited = LimitedServer::start().await;
@@ -112,6 +116,7 @@ async fn a_join_that_multiplies_a_wide_row_is_refused() {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn ordinary_expansions_are_not_refused() {
     let limited = LimitedServer::start().await;
     let client = &limited.client;
@@ -128,6 +133,7 @@ async fn ordinary_expansions_are_not_refused() {
 
 /// Chunks are split at other rows when they are retracted.
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn split_chunks_keep_their_rows_and_errors() {
     let limited = LimitedServer::start().await;
     let query = "SELECT id % 3 AS k, count(x), sum(octet_length(x)) FROM (SELECT id, repeat('x', n / (id % 100)) AS x FROM t) s GROUP BY ROLLUP (1)";
@@ -142,6 +148,7 @@ async fn split_chunks_keep_their_rows_and_errors() {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn queries_stream_large_values() {
     let limited = LimitedServer::start().await;
     let wide = "(SELECT id, repeat('x', n) || id AS x FROM t) s";
@@ -173,6 +180,7 @@ async fn queries_stream_large_values() {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn large_values_are_written_in_parts() {
     let limited = LimitedServer::start().await;
     run(&limited.client, "CREATE TABLE u (id INT, x TEXT)").await;
@@ -181,6 +189,7 @@ async fn large_values_are_written_in_parts() {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn large_results_stream() {
     let limited = LimitedServer::start().await;
     for (sql, count) in [
@@ -194,6 +203,7 @@ async fn large_results_stream() {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn notifications_of_a_transaction_are_counted() {
     let limited = LimitedServer::start().await;
     limited.refuses("BEGIN; SELECT count(pg_notify('c', repeat('x', 4000) || g)) FROM generate_series(1, 1000000) g").await;
@@ -205,6 +215,7 @@ async fn notifications_of_a_transaction_are_counted() {
 
 /// The nodes of a test cluster have the same limit.
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn compute_nodes_stay_within_the_limit() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(dir.path(), 1);

@@ -95,7 +95,7 @@ async fn agrees(client: &Client, name: &str, oracle: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs ../shared"]
+#[ignore = "needs a release build, needs ../shared"]
 async fn views_have_the_oracles_checksums() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
@@ -130,7 +130,7 @@ async fn create_timed_inputs(client: &Client, events: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs ../shared"]
+#[ignore = "needs a release build, needs ../shared"]
 async fn closing_windows_have_the_oracles_checksums() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
@@ -144,6 +144,7 @@ async fn closing_windows_have_the_oracles_checksums() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn closing_sessions_equal_a_batch_query() {
     const SESSIONS: &str = "WITH marked AS (
           SELECT bidder, date_time, date_time - lag(date_time) OVER (PARTITION BY bidder ORDER BY date_time) < INTERVAL '10 seconds' AS goes_on FROM bids
@@ -168,7 +169,7 @@ async fn closing_sessions_equal_a_batch_query() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs ../shared"]
+#[ignore = "needs a release build, needs ../shared"]
 async fn all_views_at_once_survive_a_crash() {
     let oracle = oracle();
     // Views that are there before the rows, and views that read them from tables.

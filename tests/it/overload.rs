@@ -186,6 +186,7 @@ async fn sibling(server: &TestServer, client: &Client, time: Duration) -> (Durat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn heavy_clients_do_not_starve_others() {
     let dir = tempfile::tempdir().expect("a directory");
     let limit = format!("{LIMIT_MIB}MiB");

@@ -6,10 +6,15 @@ use serde_json::json;
 use std::time::Duration;
 use tokio_postgres::Client;
 
-async fn grows(client: &Client, sql: &str) -> bool {
+async fn wait_for_growth(client: &Client, sql: &str) {
+    let before = rows(client, sql).await;
+    until(client, sql, |now| now != before).await;
+}
+
+async fn stands_still(client: &Client, sql: &str) -> bool {
     let before = value(client, sql).await;
     tokio::time::sleep(Duration::from_millis(700)).await;
-    value(client, sql).await != before
+    value(client, sql).await == before
 }
 
 #[tokio::test]
@@ -21,10 +26,10 @@ async fn paused_sources_and_sinks_move_no_rows() {
         .await;
     run(&client, "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS n FROM s").await;
     const COUNT: &str = "SELECT n FROM v";
-    assert!(grows(&client, COUNT).await);
+    wait_for_growth(&client, COUNT).await;
     run(&client, "ALTER SOURCE s PAUSE").await;
     run(&client, "FLUSH").await;
-    assert!(!grows(&client, COUNT).await);
+    assert!(stands_still(&client, COUNT).await);
     run(&client, "ALTER SOURCE s PAUSE; FLUSH").await;
     let read = value(&client, COUNT).await;
     drop(client);
@@ -32,12 +37,12 @@ async fn paused_sources_and_sinks_move_no_rows() {
 
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    assert!(!grows(&client, COUNT).await, "a pause lasts");
+    assert!(stands_still(&client, COUNT).await, "a pause lasts");
     assert_eq!(value(&client, "SELECT DISTINCT status FROM eddy_catalog.sources").await, "paused");
     assert_eq!(value(&client, COUNT).await, read);
     run(&client, "ALTER SOURCE s RESUME").await;
     until(&client, COUNT, |rows| rows != [[read.to_string()]]).await;
-    assert!(grows(&client, COUNT).await);
+    wait_for_growth(&client, COUNT).await;
 
     // A sink keeps what it has not delivered.
     run(&client, "CREATE TABLE t (id INT) APPEND ONLY").await;

@@ -1,6 +1,6 @@
 //! Heavy queries do not block short ones. A cancelled statement returns promptly and has no effect.
 
-use crate::harness::{TestServer, rows};
+use crate::harness::{TestServer, rows, until};
 use std::time::{Duration, Instant};
 use tokio_postgres::NoTls;
 
@@ -19,6 +19,7 @@ async fn timed_out(client: &tokio_postgres::Client, sql: &str) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn heavy_queries_block_no_other_session_and_cancel_promptly() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
@@ -32,7 +33,8 @@ async fn heavy_queries_block_no_other_session_and_cancel_promptly() {
         let cancel = client.cancel_token();
         heavy.push((cancel, tokio::spawn(async move { client.batch_execute(HEAVY).await })));
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    until(&client, "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND pid <> pg_backend_pid()", |rows| rows == [["8"]])
+        .await;
     for i in 0..50 {
         let start = Instant::now();
         assert_eq!(rows(&client, &format!("SELECT v FROM t WHERE id = {}", i + 1)).await.len(), 1);

@@ -1,6 +1,6 @@
 //! Views with bounded RANGE frames recompute only the rows near a change. Their partitions here are much longer than their frames.
 
-use crate::harness::{TestServer, nightly, rows, run};
+use crate::harness::{TestServer, rows, run, sized};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -31,7 +31,7 @@ async fn views_with_range_frames_equal_their_queries() {
         run(&client, &format!("CREATE MATERIALIZED VIEW v{number} AS SELECT id, {call} AS w FROM t")).await;
     }
     let mut random = SmallRng::seed_from_u64(1);
-    for _ in 0..if nightly() { 1000 } else { 60 } {
+    for _ in 0..sized(10, 60, 1000) {
         let (id, k, count) = (random.random_range(1..1000), random.random_range(-30..430), random.random_range(0..3));
         let change = match random.random_range(0..5) {
             0 => format!("DELETE FROM t WHERE id BETWEEN {id} AND {id} + {count}"),

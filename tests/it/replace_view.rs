@@ -82,7 +82,7 @@ async fn readers_never_see_an_error_or_an_empty_view() {
             )
             .await;
     });
-    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    until(&client, "SHOW JOBS", |jobs| !jobs.is_empty()).await;
     server.kill_hard();
     replacing.await.expect("its connection is gone");
     let server = TestServer::start(dir.path());

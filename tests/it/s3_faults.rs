@@ -115,6 +115,7 @@ async fn a_lost_reply_to_the_ownership_mark_does_not_stop_the_server() {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn a_lost_reply_to_complete_multipart_upload_does_not_roll_back() {
     let (mock, dir) = (Arc::new(MockS3::default()), tempfile::tempdir().expect("a directory"));
     let server = mock.server(dir.path());

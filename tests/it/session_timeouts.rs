@@ -1,6 +1,6 @@
 //! Timeouts end idle transactions, idle sessions and a stalled COPY.
 
-use crate::harness::{TestServer, run, standalone, value};
+use crate::harness::{TestServer, run, standalone, until, value};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -14,15 +14,15 @@ async fn an_idle_transaction_times_out_and_releases_its_locks() {
     assert_eq!(value(&other, "SHOW lock_timeout").await, "20s");
     run(&other, "CREATE TABLE t (k INT PRIMARY KEY, v INT)").await;
     run(&other, "INSERT INTO t VALUES (1, 1)").await;
-    run(&silent, "BEGIN").await;
-    run(&silent, "UPDATE t SET v = 2 WHERE k = 1").await;
+    run(&silent, "BEGIN; UPDATE t SET v = 2 WHERE k = 1").await;
     run(&other, "UPDATE t SET v = v + 10 WHERE k = 1").await;
     assert_eq!(value(&other, "SELECT v FROM t").await, "11", "nothing of the silent one was written");
     assert!(silent.simple_query("SELECT 1").await.is_err(), "its connection has ended");
     // Outside a transaction, only `idle_session_timeout` ends a session.
     let idle = server.connect().await;
+    let pid = value(&idle, "SELECT pg_backend_pid()").await;
     run(&idle, "SET idle_session_timeout = 300").await;
-    tokio::time::sleep(Duration::from_millis(700)).await;
+    until(&other, &format!("SELECT pid FROM pg_stat_activity WHERE pid = {pid}"), |rows| rows.is_empty()).await;
     assert!(idle.simple_query("SELECT 1").await.is_err());
     assert_eq!(value(&other, "SELECT 1").await, "1");
 }

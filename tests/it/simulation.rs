@@ -185,17 +185,18 @@ fn watch() {
 }
 
 /// The seeds of this run. `EDDYLINE_SEED` with `EDDYLINE_SEEDS` gives a range.
-fn seeds(quick: u64, all: u64) -> std::ops::Range<u64> {
+fn seeds(default_count: u64) -> std::ops::Range<u64> {
     watch();
     match (number("EDDYLINE_SEED"), number("EDDYLINE_SEEDS")) {
         (Some(first), count) => first..first + count.unwrap_or(1),
-        (None, count) => 0..count.unwrap_or(if nightly() { all } else { quick }),
+        (None, count) => 0..count.unwrap_or(default_count),
     }
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 fn a_cluster_keeps_its_invariants_under_faults() {
-    let seeds = seeds(SEEDS, 300);
+    let seeds = seeds(if nightly() { 300 } else { SEEDS });
     for seed in seeds.clone() {
         let history = run(seed, world);
         if seeds.end - seeds.start == 1 {

@@ -7,13 +7,13 @@
 mod generator;
 
 use crate::harness::postgres::PostgresServer;
-use crate::harness::{TestServer, error_text, nightly, rows, run};
+use crate::harness::{TestServer, error_text, rows, run, sized};
 use md5::{Digest, Md5};
 use std::ops::Range;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-const QUICK_QUERIES: u64 = 1_000;
-const NIGHTLY_QUERIES: u64 = 20_000;
+/// The seeds whose answers are in `digests.txt`.
+const RECORDED_QUERIES: u64 = 1_000;
 
 /// Rows in order, as `1,NULL 2,3`, or the error.
 async fn answer(client: &Client, sql: &str) -> String {
@@ -29,7 +29,7 @@ fn digest(answer: &str) -> String {
 }
 
 fn seeds() -> Range<u64> {
-    let Ok(wanted) = std::env::var("EDDYLINE_SEED") else { return 0..if nightly() { NIGHTLY_QUERIES } else { QUICK_QUERIES } };
+    let Ok(wanted) = std::env::var("EDDYLINE_SEED") else { return 0..sized(100, RECORDED_QUERIES, 20_000) };
     let number = |text: &str| text.parse::<u64>().expect("EDDYLINE_SEED is a number or two (3..7)");
     wanted.split_once("..").map_or_else(|| number(&wanted)..number(&wanted) + 1, |(first, end)| number(first)..number(end))
 }
@@ -57,7 +57,7 @@ async fn random_reports_equal_those_of_postgres_in_order() {
     let path = "tests/it/sort_orders/digests.txt";
     if let (Some(reference), Some(_)) = (&reference, std::env::var_os("BLESS")) {
         let mut text = String::new();
-        for seed in 0..QUICK_QUERIES {
+        for seed in 0..RECORDED_QUERIES {
             text += &digest(&answer(reference, &generator::query(seed)).await);
             text.push(if seed % 10 == 9 { '\n' } else { ' ' });
         }

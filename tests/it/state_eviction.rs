@@ -7,6 +7,7 @@ const FLAGS: [&str; 2] = ["--memory-limit", "64MiB"];
 const ROWS: i64 = 400_000;
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn more_groups_and_rows_than_memory() {
     let dir = tempfile::tempdir().expect("a folder");
     let server = TestServer::start_with(dir.path(), &FLAGS, &[]);

@@ -65,6 +65,7 @@ fn constructs() -> Vec<(&'static str, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn huge_and_deeply_nested_statements_return_promptly() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
@@ -150,6 +151,7 @@ async fn prepared(dir: &std::path::Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn slow_planning_blocks_no_other_session_and_times_out() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());

@@ -1,12 +1,12 @@
 //! TLS for clients, with SCRAM channel binding.
 
-use crate::harness::{TestServer, error_text, program, run, value};
+use crate::harness::{TIMEOUT, TestServer, error_text, program, run, value};
 use eddyline::trust::Trust;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_postgres::config::SslMode;
@@ -84,8 +84,11 @@ async fn clients_see_the_certificate_and_bind_their_login_to_it() {
 
     // Rotated certificates apply to new connections; open ones continue.
     let other = certify(files.path(), "other.pem");
-    tokio::time::sleep(Duration::from_millis(1100)).await;
-    connect(&server, trust(&other)).await.expect("the new certificate");
+    let deadline = Instant::now() + TIMEOUT;
+    while let Err(error) = connect(&server, trust(&other)).await {
+        assert!(Instant::now() < deadline, "the new certificate is not used: {error:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     assert!(connect(&server, trust(&authority)).await.is_err(), "the old one");
     assert!(https(&server, &other).await.expect("HTTPS").starts_with("HTTP/1.1 200"));
     assert_eq!(value(&client, "SELECT count(*) FROM t").await, "5000");

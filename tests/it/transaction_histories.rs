@@ -5,7 +5,7 @@
 //! final list. A transaction's appends to both tables become visible together.
 //! `EDDYLINE_SEED=n` repeats a history.
 
-use crate::harness::{TestServer, nightly};
+use crate::harness::{TestServer, sized};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -233,7 +233,7 @@ async fn transactions_are_atomic_and_lose_nothing() {
     let mut server = Some(TestServer::start_with(dir.path(), &[], &[]));
     let seeds = match std::env::var("EDDYLINE_SEED").ok().and_then(|s| s.parse().ok()) {
         Some(seed) => seed..seed + 1,
-        None => 0..if nightly() { 1000 } else { 30 },
+        None => 0..sized(10, 30, 1000),
     };
     for seed in seeds {
         if let Err(violation) = history(&mut server, dir.path(), seed).await {

@@ -157,7 +157,7 @@ def test_kafka_messages(server, broker):
     server.expect("SELECT id + 1, at, day, NOT ok FROM t ORDER BY 1", [("2", "2024-01-31 10:00:00+00", "2024-01-13", None), ("3.5", None, "2024-02-01", "f")])
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_an_upload_is_one_transaction(server):
     def upload(content, parameters=""):
         return server.post(f"/v1/tables/t/file?{parameters}", content, "text/csv")

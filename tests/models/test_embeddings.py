@@ -68,6 +68,7 @@ def test_a_failing_endpoint_shows_in_the_status_and_stalls_nobody(server, model)
         server.expect(REASON, [("",)])
 
 
+@pytest.mark.cluster_sample
 def test_waiting_rows_survive_changes_and_a_kill(server, model):
     model.is_open.clear()
     create(server, model.options())

@@ -48,6 +48,7 @@ def items(server):
     return server
 
 
+@pytest.mark.full
 def test_every_distance_and_spelling_finds_the_nearest_rows(items):
     items.run("CREATE MATERIALIZED VIEW centres AS SELECT g, avg(v) AS v FROM items GROUP BY g", "CREATE INDEX ON centres USING ivfflat (v) WITH (lists = 10)")
     items.run("CREATE INDEX ON items USING hnsw (v) INCLUDE (g) WITH (distance_type = 'cosine', m = 8, ef_construction = 40)")
@@ -77,6 +78,7 @@ def test_halfvec_columns_and_expressions_are_indexed(server):
     assert server.rows("SELECT opcname FROM pg_index JOIN pg_opclass c ON c.oid = indclass[0] WHERE indexrelid = 'near'::regclass") == [("halfvec_cosine_ops",)]
 
 
+@pytest.mark.full
 def test_writes_commit_while_an_index_is_built(server):
     server.run("CREATE TABLE items (id int PRIMARY KEY, g int, v vector(12))")
     put(server.connection, range(6000))
@@ -92,6 +94,7 @@ def test_writes_commit_while_an_index_is_built(server):
     assert recall(server.connection) >= 0.97
 
 
+@pytest.mark.full
 def test_an_index_never_changes_the_number_of_rows(items):
     items.run("CREATE TABLE groups (g int PRIMARY KEY, name text)", "INSERT INTO groups VALUES (7, 'seven')", "CREATE INDEX ON items USING hnsw (v vector_cosine_ops)")
     items.run(f"INSERT INTO items VALUES (-1, -1, NULL), (-2, -1, '{[0] * 12}'), (-3, -1, '{point()}')")
@@ -130,6 +133,7 @@ def test_changes_are_found_in_their_own_epoch_and_after_a_kill(items):
         assert abs(nearest(second)) != key
 
 
+@pytest.mark.full
 def test_recall_holds_after_every_row_is_replaced_and_after_a_mass_delete(items):
     for first in range(0, 3000, 250):
         put(items.connection, range(first, first + 250))
@@ -145,6 +149,7 @@ def test_recall_holds_after_every_row_is_replaced_and_after_a_mass_delete(items)
     assert recall(items.connection) == 1
 
 
+@pytest.mark.full
 def test_updates_of_other_columns_leave_the_graph_alone(items):
     written = "SELECT sum(rows_out) FROM eddy_catalog.operators WHERE operator LIKE 'VectorIndex%'"
     before = items.rows(written)
@@ -154,6 +159,7 @@ def test_updates_of_other_columns_leave_the_graph_alone(items):
     assert "not of type vector" in items.refusal("ALTER TABLE items ALTER w TYPE text")[1]
 
 
+@pytest.mark.full
 def test_a_large_index_has_segments_and_one_beyond_memory_is_not_used(tmp_path):
     server = Server(tmp_path / "small", EDDYLINE_MEMORY_LIMIT="256MiB")
     server.run("CREATE TABLE items (id int PRIMARY KEY, g int, v vector(16000))", "CREATE INDEX ON items USING hnsw (v vector_l2_ops) WITH (m = 4, ef_construction = 8)")

@@ -22,6 +22,7 @@ def create(server):
     server.run("CREATE TABLE events (id int PRIMARY KEY, account int, kind text, note text, v vector(2))", FEATURES)
 
 
+@pytest.mark.full
 def test_targets_equal_the_view_after_five_kills(server, redis, pgvector):
     draw = random.Random(4)
     create(server)
@@ -76,7 +77,7 @@ def test_wrong_redis_sinks_are_refused_and_lost_data_is_reported(server, redis):
     server.expect("SELECT coalesce(last_error, '') FROM eddy_catalog.sinks", lambda rows: "Redis has 0 changes of this sink" in rows[0][0])
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_vectors_are_captured_from_pgvector(server, pgvector):
     pgvector.run("CREATE TABLE items (id int PRIMARY KEY, likes int, v vector(1000))")
     insert = "INSERT INTO items SELECT {}, 0, array_agg(random())::vector FROM generate_series(1, 1000)"

@@ -86,6 +86,7 @@ def test_pyarrow_reads_text_files(server, tmp_path):
         assert table["at"].cast(pyarrow.timestamp("us", "UTC")).to_pylist() == [FIRST["at"], None]
 
 
+@pytest.mark.cluster_sample
 def test_partitions_are_hive_folders(server, folder):
     names = ["a", "b/../c=d", "é %", None]
     server.run("CREATE TABLE t (id INT, name TEXT) APPEND ONLY")
@@ -102,6 +103,7 @@ def numbers(server, count, seconds):
     server.run(f"CREATE SOURCE numbers (id BIGINT, name TEXT) WITH (connector = 'datagen', {options}) FORMAT PLAIN ENCODE JSON")
 
 
+@pytest.mark.full
 def test_a_file_sink_writes_each_row_once_under_five_kills(server, folder):
     count, draw = 1_000_000, random.Random(42)
     numbers(server, count, 12)

@@ -11,7 +11,7 @@ from harness import connect, state, texts
 from reads import forum, tpcc
 from reads.application import QUERIES, TABLES, USER
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 USERS = 200
 ROUNDS = int(os.environ.get("READ_ROUNDS", "12"))
@@ -129,6 +129,7 @@ def test_a_parameter_that_selects_half_the_table_falls_back(server):
     assert server.refusal("SELECT (SELECT b FROM t WHERE a IN (1, 2))")[0] == "21000"
 
 
+@pytest.mark.cluster_sample
 def test_a_table_keeps_its_distribution_until_it_is_set(server):
     def distribution():
         return server.rows("SELECT distribution FROM eddy_catalog.state_tables WHERE name = 't'")
@@ -179,6 +180,7 @@ def test_statements_that_share_a_plan_keep_the_meaning_of_their_literals(server,
             assert outcome(server, statement) == outcome(postgres, statement), statement
 
 
+@pytest.mark.cluster_sample
 def test_cached_plans_follow_the_catalog_and_the_clock(server):
     server.run("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 10), (2, 20); CREATE ROLE r; GRANT SELECT ON t TO r")
     with connect(server.url) as reader:

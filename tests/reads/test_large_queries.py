@@ -66,7 +66,7 @@ def explained(server, statement):
     return "\n".join(line for (line,) in server.rows(f"EXPLAIN {statement}"))
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_random_joins_as_queries_and_views(server, postgres):
     rng = random.Random(0)
     load(server, postgres)
@@ -79,7 +79,8 @@ def test_random_joins_as_queries_and_views(server, postgres):
         server.run("DROP MATERIALIZED VIEW v")
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
+@pytest.mark.full
 def test_a_view_reads_a_large_table_by_its_key_instead_of_copying_it(server, postgres):
     load(server, postgres)
     query = "SELECT t.v, count(*), sum(f.v) FROM facts f JOIN heads h ON h.id = f.id JOIN tags t ON t.id = h.a WHERE t.v < 30 GROUP BY 1"
@@ -131,6 +132,7 @@ def test_subqueries_with_repeated_keys_are_grouped(server, postgres):
             assert re.search(r"gby=\[\w", explained(server, f"ANALYZE {query}")), query
 
 
+@pytest.mark.full
 def test_skipped_blocks_hide_no_row_and_revive_none(server, postgres):
     rng = random.Random(0)
     load(server, postgres)
@@ -158,6 +160,7 @@ def test_statistics_choose_the_index_and_estimate_rows(server):
         server.run("INSERT INTO t SELECT -n, 1, 2 FROM generate_series(1, 60000) n")
 
 
+@pytest.mark.full
 def test_joins_and_distinct_counts_spill(tmp_path, postgres):
     server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="256MiB")
     for side in (server, postgres):

@@ -10,7 +10,7 @@ import requests
 
 from harness import TIMEOUT
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 REQUEST_SLOTS = 256
 

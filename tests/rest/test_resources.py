@@ -8,7 +8,7 @@ import requests
 
 from harness import TIMEOUT, require, run_program, until
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 TABLE = {"name": "t", "columns": [{"name": "id", "type": "int"}], "primary_key": ["id"]}
 
 
@@ -19,6 +19,7 @@ def call(server, line, body=None, status=200, **options):
     return response.json() if response.content else None
 
 
+@pytest.mark.cluster_sample
 def test_the_life_of_resources_in_another_database(server):
     server.run("CREATE DATABASE other", "CREATE TABLE hosts (database text)", "INSERT INTO hosts VALUES ('a'), ('other')")
 
@@ -72,6 +73,7 @@ def test_a_ticket_opens_one_feed_for_a_short_time(server):
         assert status(url) == 403
 
 
+@pytest.mark.cluster_sample
 def test_the_javascript_client_keeps_rows_live(server):
     server.run("ALTER USER root PASSWORD 'p'")
     run_program(require("node"), Path(__file__).with_name("client.mjs"), server.http, server.rows("CREATE TOKEN page")[0][0])

@@ -125,6 +125,7 @@ def explained(server, query):
 
 @pytest.mark.parametrize("seed", range(FIRST, LAST))
 @pytest.mark.parametrize("plan", VIEWS)
+@pytest.mark.full
 def test_views_equal_postgresql(server, postgres, plan, seed):
     rng, views = random.Random(seed), {}
     both(server, postgres, *TABLES, *INDEXES, insert(rng, "a", range(1300)), insert(rng, "b", range(0, 900, 2)))
@@ -142,6 +143,7 @@ def test_views_equal_postgresql(server, postgres, plan, seed):
     compare(server, postgres, views)
 
 
+@pytest.mark.full
 def test_an_index_join_is_backfilled_while_both_sides_change(server, postgres):
     rng, query = random.Random(1), "SELECT a.g, count(*), sum(a.id), sum(b.id) AS b FROM a JOIN b ON a.v = b.v GROUP BY 1"
     fill = "INSERT INTO {} (id, g, v) SELECT n, n % 4, n / 2 FROM generate_series(0, {}) n"
@@ -206,6 +208,7 @@ def test_a_retracted_outlier_leaves_statistics_as_they_were(server, postgres):
         compare(server, postgres, {"v": query})
 
 
+@pytest.mark.full
 def test_a_hot_join_key_is_named(server):
     server.run(*TABLES, "CREATE MATERIALIZED VIEW v AS SELECT count(*) FROM a JOIN b ON a.v = b.v")
     server.run("INSERT INTO a (id, v) SELECT n, CASE WHEN n % 2 = 0 THEN 7 ELSE -n END FROM generate_series(1, 540000) n", "FLUSH")
@@ -215,6 +218,7 @@ def test_a_hot_join_key_is_named(server):
     assert any('{"v":7} has' in message for message in messages) and any('{"v":7} multiplies' in message for message in messages), messages
 
 
+@pytest.mark.full
 def test_a_join_that_outgrows_memory_is_quarantined_and_others_go_on(tmp_path):
     server = Server(tmp_path / "server", EDDYLINE_MEMORY_LIMIT="512MiB")
     try:

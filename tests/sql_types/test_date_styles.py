@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 VALUES = ["01/02/03", "2024-03-04 05:06:07.5", "040506", "1 Feb 03", "Feb 1 2003", "2024-07-01", "0044-03-15 BC", "infinity"]
 

@@ -8,7 +8,7 @@ import pytest
 
 from changes.test_apply import apply, cli
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 USER_TYPES = "CREATE TYPE mood AS ENUM ('ok'); CREATE TYPE pair AS (names varchar[], doc json, code varchar(3))"
 SCALARS = {
@@ -78,6 +78,7 @@ def differences(ours, theirs):
     return [pair for pair in zip(ours, theirs, strict=True) if pair[0] != pair[1]]
 
 
+@pytest.mark.cluster_sample
 def test_tables_and_views_keep_every_type(postgres, server):
     for side in (postgres, server):
         side.run("SET timezone = 'UTC'", USER_TYPES, TABLE, "INSERT INTO t (id) VALUES (1)", FILL)

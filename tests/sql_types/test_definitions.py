@@ -4,7 +4,7 @@ import pytest
 
 from sql_types.oracle import agree, views_agree
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 COLUMNS = 'i int, b bigint, n numeric(6,2), f float8, v varchar(9), s text, c char(2), m mood, j jsonb, a text[], at timestamptz, "On" bool'
 CHECKS = """n >= 0; "i" > -1 AND b < 5 AND (f > 0.5 OR f IS NULL); v <> ''; v IN ('a', 'b'); s NOT IN ('a', 'b'); i IN (1, 2); m != 'sad'

@@ -7,7 +7,7 @@ import pytest
 from changes.test_apply import apply, cli
 from sql_types.oracle import agree
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 SETUP = """CREATE DOMAIN price AS numeric(6,2) DEFAULT 1 CHECK (VALUE >= 0)
     CREATE DOMAIN code varchar(3) NOT NULL CONSTRAINT is_upper CHECK (VALUE = upper(VALUE))
@@ -16,6 +16,7 @@ SETUP = """CREATE DOMAIN price AS numeric(6,2) DEFAULT 1 CHECK (VALUE >= 0)
     INSERT INTO t (c) VALUES ('A')"""
 
 
+@pytest.mark.cluster_sample
 def test_constraints_hold_in_writes_and_casts(postgres, server):
     agree(postgres, server, SETUP)
     server.restart()

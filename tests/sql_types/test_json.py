@@ -6,12 +6,13 @@ import pytest
 
 from sql_types.oracle import agree, views_agree
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 SETUP = r"""CREATE TYPE part AS (z json, a text); CREATE TABLE t (id int PRIMARY KEY, j json, b jsonb)
     INSERT INTO t VALUES (1, E' {"z":  [1e2, {"y":null, "x":"\\u00e9"}],\n "a":1.0, "a": {"k" : true}}', '{"z":1,"a":2}'), (2, '{}', NULL), (3, NULL, '1')"""
 
 
+@pytest.mark.cluster_sample
 def test_functions_and_views(postgres, server):
     agree(postgres, server, SETUP)
     queries = [

@@ -7,7 +7,7 @@ import pytest
 from harness import until
 from sql_types.oracle import agree, views_agree
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 EQUAL = [
     ("numeric", "1.50", "1.5", "2"),

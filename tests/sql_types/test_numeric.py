@@ -10,7 +10,7 @@ from pyarrow import parquet
 from harness import until
 from sql_types.oracle import agree, outcome, views_agree
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 # With the digits before and after the point.
 COLUMNS = {
@@ -78,6 +78,7 @@ def test_random_expressions(postgres, server):
         agree(postgres, server, ["DELETE FROM t", f"INSERT INTO t VALUES {rows}", *queries])
 
 
+@pytest.mark.cluster_sample
 def test_aggregates_under_retraction(postgres, server):
     rng = random.Random(1)
     agree(postgres, server, TABLE)

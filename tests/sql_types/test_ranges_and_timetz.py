@@ -6,7 +6,7 @@ import pytest
 
 from sql_types.oracle import agree, views_agree
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 DAYS = ["2024-01-01", "2024-01-02", "infinity"]
 

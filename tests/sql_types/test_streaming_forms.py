@@ -4,7 +4,7 @@ import pytest
 
 from sql_types.oracle import agree, views_agree
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 
 def test_ages_and_filters_by_the_clock(postgres, server):
@@ -33,6 +33,7 @@ def test_rows_leave_a_filter_clause_as_time_passes(server):
     server.expect("SELECT * FROM v", [("2", "1")])
 
 
+@pytest.mark.cluster_sample
 def test_a_window_closes_above_a_filter_by_the_clock(server):
     server.run(
         "CREATE TABLE t (n int, ts timestamptz, WATERMARK FOR ts AS ts) APPEND ONLY",

@@ -4,7 +4,7 @@ import pytest
 
 from sql_types.oracle import agree
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 
 def test_they_have_the_results_of_postgres(postgres, server):

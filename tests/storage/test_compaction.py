@@ -40,6 +40,7 @@ def test_vacuum_full_needs_a_compactor(tmp_path):
 
 
 @pytest.mark.parametrize("kills", [1, pytest.param(6, marks=pytest.mark.nightly)])
+@pytest.mark.full
 def test_three_compactors_share_the_work_through_kills(tmp_path, bucket, kills):
     cluster = Cluster(tmp_path, ["server-0", "compactor-0", "compactor-1", "compactor-2"], EDDYLINE_STORE_URL=bucket.url)
     with connect(cluster.urls[0]) as connection, ThreadPoolExecutor(1) as pool:

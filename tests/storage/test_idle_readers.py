@@ -12,7 +12,7 @@ from storage.tables import load, value
 ROWS = 30_000
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 @pytest.mark.parametrize("start", ["SINCE begin()", "FULL"])
 def test_a_cancelled_fetch_does_not_block_other_sessions(tmp_path, bucket, start):
     server = Server(tmp_path, EDDYLINE_STORE_URL=bucket.url, EDDYLINE_DISK_CACHE="0")

@@ -89,7 +89,7 @@ def test_an_interval_of_zero_uploads_every_checkpoint(start, bucket):
     assert uploads(bucket) >= 10 and memtable_bytes(server) == 0
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_an_old_memtable_is_flushed(start, bucket):
     server = start("200ms")
     expected = commit_each(server.connection, range(10))
@@ -113,8 +113,9 @@ def test_a_large_checkpoint_is_uploaded(start, bucket):
     assert uploads(bucket) > 0 and memtable_bytes(server) < MAX_CHECKPOINT_BYTES
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 @pytest.mark.parametrize("flush_interval", ["1h", "50ms"])
+@pytest.mark.full
 def test_the_newest_write_wins_between_memtable_and_files(start, flush_interval):
     server, chance, expected = start(flush_interval), random.Random(flush_interval), {}
     steps = ["small", "large", "small delete", "large delete"] * 8 + ["restart", "vacuum"] * 2
@@ -192,7 +193,7 @@ def test_a_subscription_spans_a_flush(start):
     assert fetch(server, "reader", 5) == changes
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_ddl_applies_to_unflushed_rows(start):
     server = start()
     server.run("INSERT INTO t VALUES (1, 1)", "ALTER TABLE t ADD c int NOT NULL DEFAULT 5", "INSERT INTO t VALUES (2, 2, NULL, 6)")
@@ -207,7 +208,8 @@ def test_ddl_applies_to_unflushed_rows(start):
         check(server.connection, {1: 1, 2: 2, 3: 3})
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
+@pytest.mark.full
 def test_an_outage_fills_the_memtable_and_then_blocks_writers(start, bucket):
     server, expected = start(), {}
     assert memtable_bytes(server) < MAX_CHECKPOINT_BYTES
@@ -261,7 +263,7 @@ def test_unflushed_rows_survive_the_loss_of_the_leader(tmp_path, bucket):
     assert uploads(bucket) == 0
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_up_to_ends_on_a_table_that_barriers_skip(start):
     server = start()
     server.run("INSERT INTO t VALUES (1, 1)", f"SET statement_timeout = '{TIMEOUT}s'")

@@ -35,6 +35,7 @@ def read_everything(server):
 
 
 @pytest.mark.parametrize("disk_cache", ["auto", "0"])
+@pytest.mark.full
 def test_cold_reads_take_few_rounds(start, bucket, disk_cache):
     server = start(EDDYLINE_DISK_CACHE=disk_cache)
     for query, rows in [
@@ -49,6 +50,7 @@ def test_cold_reads_take_few_rounds(start, bucket, disk_cache):
         assert 0 < rounds.count <= 5, query
 
 
+@pytest.mark.full
 def test_cold_prefixes_and_ranges_share_their_rounds(start, bucket):
     server = start()
     server.run(
@@ -68,7 +70,7 @@ def test_cold_prefixes_and_ranges_share_their_rounds(start, bucket):
     assert value(server.connection, "SELECT count FROM above") == ROWS - 3000
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_scans_and_backfills_skip_wide_columns(start, bucket):
     server = start()
     for statement in ["SELECT sum(v) FROM t", "CREATE MATERIALIZED VIEW total AS SELECT sum(v) FROM t"]:
@@ -82,7 +84,8 @@ def test_scans_and_backfills_skip_wide_columns(start, bucket):
     assert value(server.connection, "SELECT * FROM total") == TOTAL
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
+@pytest.mark.full
 def test_flushed_and_compacted_rows_are_cached_before_they_are_read(start, bucket):
     server = start()
     read_everything(server)
@@ -110,6 +113,7 @@ def test_the_disk_cache_survives_a_kill_and_damage_is_a_miss(start, bucket):
 
 
 @pytest.mark.parametrize("status", [pytest.param(429, marks=pytest.mark.nightly), 503])
+@pytest.mark.full
 def test_throttling_fails_no_lookup(start, bucket, status):
     server = start(EDDYLINE_DISK_CACHE="0")
     server.restart_cold()
@@ -125,6 +129,7 @@ def test_throttling_fails_no_lookup(start, bucket, status):
     assert value(server.connection, "SELECT sum(throttled) FROM eddy_catalog.object_store WHERE status = 'throttled'") > 0
 
 
+@pytest.mark.full
 def test_a_lookup_outlasts_seconds_in_which_every_request_is_throttled(start, bucket):
     server = start(EDDYLINE_DISK_CACHE="0")
     server.restart_cold()
@@ -144,7 +149,7 @@ def test_refused_writes_show_although_reads_succeed(tmp_path, bucket, status, co
     assert server.rows("SELECT status, last_error FROM eddy_catalog.object_store ORDER BY 1")[0][1].startswith(f"PUT returned status {status}")
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_the_catalog_shows_requests_and_the_state_of_the_store(tmp_path, bucket):
     bucket.has_conditional_writes = False
     server = Server(tmp_path, EDDYLINE_STORE_URL=bucket.url, EDDYLINE_FLUSH_INTERVAL="0s")

@@ -114,7 +114,7 @@ def test_a_shutdown_takes_a_last_backup(start):
     assert value(start("restored", EDDYLINE_RESTORE="latest").connection, "SELECT count(*) FROM t") == 10
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_a_backup_opens_read_only_beside_the_running_server(start, tmp_path, bucket):
     server = start()
     load(server.connection, 20_000)
@@ -135,7 +135,7 @@ def test_a_backup_opens_read_only_beside_the_running_server(start, tmp_path, buc
     wait_for_backup(server)
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_secrets_survive_with_the_key_of_the_setting(start, bucket, tmp_path):
     server, target = start(EDDYLINE_SECRET_KEY=KEY), Bucket()
     load(server.connection, 3)
@@ -197,7 +197,7 @@ def test_a_restore_can_be_undone_without_retention(start):
         wait_for_backup(server)
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_sinks_and_feeds_do_not_mistake_new_commits_for_lost_ones(start, postgres):
     keys = {}
     receiver = Web(lambda _method, _path, headers, body: (200, len(keys.setdefault(headers["idempotency-key"], body))))

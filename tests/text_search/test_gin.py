@@ -47,7 +47,7 @@ def plan(server, query):
     return str(server.rows(f"EXPLAIN {query}"))
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_answers_through_changes_and_a_kill(server, postgres):
     chance = random.Random(1)
     server.run("SET streaming_parallelism = 2")

@@ -10,7 +10,7 @@ import pytest
 
 from harness import connect, state, until
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 ENDLESS = "SELECT count(md5(n::text)) FROM generate_series(1, 9000000000) n"
 # Its first rows come at once.
@@ -74,6 +74,7 @@ def test_a_query_is_active_until_its_last_row(server, statement, run):
         assert state_of(server, client.info.backend_pid) == "idle"
 
 
+@pytest.mark.cluster_sample
 def test_a_rest_query_is_active_until_its_last_row(server):
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(server.post, "/v1/sql", ENDLESS, "text/plain")
@@ -89,6 +90,7 @@ def test_any_error_shows_the_transaction_as_aborted(server, statement):
         assert state_of(server, client.info.backend_pid) == ABORTED
 
 
+@pytest.mark.full
 def test_a_suspended_portal_is_idle(server):
     async def use(client, pid):
         await client.execute("SET statement_timeout = '2s'")

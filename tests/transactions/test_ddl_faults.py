@@ -152,6 +152,7 @@ def test_a_change_is_whole_or_absent(seed, prepared, tmp_path):
         server.kill()
 
 
+@pytest.mark.full
 def test_a_lost_node_leaves_a_change_whole_or_absent(cluster):
     chance = random.Random(SEEDS.start)
     for number in range(max(4, len(SEEDS) // 25)):

@@ -112,6 +112,7 @@ def test_the_check_finds_each_anomaly():
 @pytest.mark.parametrize(
     "events", ["kills", "asynchronous commits and DDL", pytest.param("kills and DDL", marks=pytest.mark.nightly)]
 )
+@pytest.mark.full
 def test_histories_have_no_anomaly_that_their_level_forbids(cluster, level, events):
     """Asynchronous commits run without kills, which may lose them."""
     ddl, ddl_outcomes = [*DDL, [TABLE_SWAP]] if level == "READ COMMITTED" else DDL, []

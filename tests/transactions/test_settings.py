@@ -4,7 +4,7 @@ import pytest
 
 from harness import connect, state, texts
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 SET_CONFIG = "SELECT set_config('application_name', 'new', false)"
 SET_LOCAL = "SET LOCAL application_name = 'local'"
@@ -29,6 +29,7 @@ LIFETIMES = [
 ]
 
 
+@pytest.mark.cluster_sample
 def test_a_setting_lasts_as_long_as_its_scope(either):
     for statements, expected in LIFETIMES:
         with connect(either.url, application_name="initial") as client:

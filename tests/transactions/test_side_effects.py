@@ -4,7 +4,7 @@ import pytest
 
 from harness import connect, texts
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 TABLE = "CREATE TABLE t (k int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 30), (2, 10), (3, 20); CREATE TABLE log (k int)"
 # A statement, and the locks that it takes.

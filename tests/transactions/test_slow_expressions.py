@@ -6,7 +6,7 @@ import pytest
 
 from harness import connect, state, until
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = [pytest.mark.full, pytest.mark.cluster_full]
 
 # More than the shared runtime has workers.
 SESSIONS = 3

@@ -11,10 +11,11 @@ import pytest
 
 from harness import Cluster, Server, connect
 
-pytestmark = pytest.mark.cluster_sample
+pytestmark = pytest.mark.cluster_full
 
 
 @pytest.mark.parametrize("clients", [1, 3])
+@pytest.mark.cluster_sample
 def test_a_cancelled_commit_causes_no_lost_update(tmp_path, clients):
     server = Server(tmp_path, EDDYLINE_FAILPOINTS="actors_barrier@1=sleep(20)")
     server.run("CREATE TABLE accounts (id int PRIMARY KEY, balance int)", "INSERT INTO accounts SELECT generate_series(0, 200), 0")
@@ -59,6 +60,7 @@ def test_a_cancelled_commit_keeps_its_advisory_locks(tmp_path):
     ],
     ids=["row", "transaction", "session"],
 )
+@pytest.mark.cluster_sample
 def test_a_commit_keeps_its_locks_when_its_client_disconnects(tmp_path, transaction):
     server = Server(tmp_path, EDDYLINE_FAILPOINTS="actors_operator@1=sleep(200)")
     server.run("CREATE TABLE tickets (number int)", "CREATE TABLE counter AS SELECT 0 AS n")

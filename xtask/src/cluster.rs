@@ -1,7 +1,7 @@
 //! `cargo xtask dev N`: a whole cluster on this machine, in a throw-away directory, until Ctrl-C.
 
 use anyhow::{Context, Result, bail};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
@@ -64,11 +64,4 @@ pub fn run(program: &Path, count: u16, flags: &[&str]) -> Result<()> {
             }
         }
     }
-}
-
-/// Where cargo has put the program.
-pub fn binary(metadata: &str) -> Result<PathBuf> {
-    let (_, rest) = metadata.split_once("\"target_directory\":\"").context("cargo does not tell its target directory")?;
-    let directory = rest.split('"').next().unwrap_or_default();
-    Ok(Path::new(directory).join("release").join("eddyline"))
 }

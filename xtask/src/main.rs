@@ -1,33 +1,43 @@
 //! `cargo xtask ...`: the project's chores, so that the gate is one command and the same for everybody.
 //!
-//! `check` changes nothing; `fix` and `bless` are the only writers; `test` is the README's test command: the gate and everything quick.
+//! `check` changes nothing; `fix` and `bless` are the only writers; `test` is the README's test command: the gate and the first tier of tests.
 
 mod bench;
+mod budget;
 mod cluster;
 mod deps;
 mod dist;
 mod fuzz;
-mod lint;
+mod nightly;
 mod previous;
 mod quick;
 mod report;
+mod rustc_wrapper;
 mod suite;
+mod test_build;
+#[cfg(test)]
+mod testing;
 mod tidy;
+mod tier;
 
 use anyhow::{Context, Result, bail};
 use report::RunReport;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
+use test_build::ServerBuild;
+use tier::Tier;
 
 const HELP: &str = "usage: cargo xtask <command>
-  check                     check formatting, lints, crate layers, docs and dependencies
+  test                      check, then run the first tier of tests on the dev build
+  test --full               check, then run the first two tiers on the release build
+  test --nightly [PART ..]  run these nightly parts, or all that have not passed on this commit
+  test --nightly --list     show the parts, and where each last passed
+  check                     check formatting, lints, crate layers, dependencies and the build budget
   tidy                      check crate layers, links and dependencies without compiling
   fix                       format and apply lint suggestions
-  bless                     rewrite the expected output of golden tests
-  test                      check, then run the quick tests
-  test --nightly            also run all seeds, corpora and tests with external servers
-  quick TARGET [ARGS]       test on an unoptimised, incremental build; TARGET is a crate's folder, it, py or build
+  bless [--full]            rewrite the expected output of a tier's golden tests
+  quick TARGET [ARGS]       test on an incremental dev build; TARGET is a crate's folder, it, py or build
   dist                      build a tarball, a .deb and a wheel in target/packages
   package BINARY            the same packages of a server that is already built
   last-release              build the last release, for the rolling upgrade test, and print its path
@@ -38,29 +48,28 @@ const HELP: &str = "usage: cargo xtask <command>
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    if std::env::var_os(lint::VARIABLE).is_some() {
-        std::process::exit(lint::compile(&args).unwrap_or_else(|error| {
+    if let Some(user_wrapper) = std::env::var_os(rustc_wrapper::VARIABLE) {
+        std::process::exit(rustc_wrapper::compile(user_wrapper, &args).unwrap_or_else(|error| {
             eprintln!("xtask: {error:#}");
             1
         }));
     }
-    if let (Some(_), Some((compiler, arguments))) = (std::env::var_os(suite::VARIABLE), args.split_first()) {
-        eprintln!("xtask: cannot start {compiler}: {}", suite::compile(compiler, arguments));
-        std::process::exit(1);
-    }
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match words.as_slice() {
-        ["check"] => reported(check),
+        ["check"] => reported(|report| check(report, Tier::Dev).map(drop)),
         ["quick", target, rest @ ..] => quick::run(target, rest),
         ["fix"] => fix(),
-        ["tidy"] => tidy::check(&root()).and_then(|()| deps::check(&root())),
-        ["bless"] => reported(|report| suite::run(report, &[("BLESS", "1")])),
-        ["test"] => reported(|report| test(report, &[])),
-        ["test", "--nightly"] => reported(|report| test(report, &[("EDDYLINE_NIGHTLY", "1")])),
+        ["tidy"] => tidy(),
+        ["bless"] => reported(|report| bless(report, Tier::Dev)),
+        ["bless", "--full"] => reported(|report| bless(report, Tier::Full)),
+        ["test"] => reported(|report| test(report, Tier::Dev)),
+        ["test", "--full"] => reported(|report| test(report, Tier::Full)),
+        ["test", "--nightly", "--list"] => nightly::list(),
+        ["test", "--nightly", parts @ ..] => reported(|report| nightly::run(report, parts)),
         ["dist"] => dist(),
         ["package", binary] => target_directory().and_then(|target| dist::run(&root(), binary.as_ref(), &target.join("packages"))),
         ["last-release"] => target_directory().and_then(|target| previous::server(&target)).map(|path| println!("{}", path.display())),
-        ["bench", names @ ..] => server().and_then(|binary| bench::run(&binary, names)),
+        ["bench", names @ ..] => server(Tier::Full).and_then(|binary| bench::run(&binary, names)),
         ["fuzz", seconds, targets @ ..] if seconds.parse::<u32>().is_ok() => fuzz(seconds.parse().unwrap_or(60), targets),
         ["dev", count, rest @ ..] if count.parse::<u16>().is_ok() => dev_cluster(count.parse().unwrap_or(1), rest),
         ["dev", rest @ ..] => dev(rest),
@@ -114,30 +123,48 @@ fn reported(run: impl FnOnce(&mut RunReport) -> Result<()>) -> Result<()> {
     result
 }
 
+fn tidy() -> Result<()> {
+    tidy::check(&root())?;
+    deps::check(&root())?;
+    budget::check_raise(&root())?;
+    budget::check_crates(&root())
+}
+
 /// The checks that need no build come first, so that they fail early.
-fn check(report: &mut RunReport) -> Result<()> {
+fn check(report: &mut RunReport, tier: Tier) -> Result<ServerBuild> {
+    suite::prerequisites()?;
     report.phase("format and script lints", |_| {
         cargo(&["fmt", "--all", "--check"], &[])?;
-        tidy::check(&root())?;
-        deps::check(&root())?;
+        tidy()?;
         suite::python_runner(&["--lint"], &[])
     })?;
-    let this = std::env::current_exe().context("cannot find xtask's own path")?.display().to_string();
-    report.phase("dependencies and lints", |_| {
-        cargo(&["build", "--release", "--workspace", "--all-targets"], &[("RUSTC_WORKSPACE_WRAPPER", &this), (lint::VARIABLE, "1")])
-    })
+    let server = report.phase("build and Rust lints", |_| test_build::run(tier))?;
+    match tier {
+        Tier::Dev => budget::check_machine_code(&root(), &server.libraries)?,
+        Tier::Full | Tier::Nightly => report.phase("rustdoc", |_| rustdoc(tier))?,
+    }
+    Ok(server)
+}
+
+fn rustdoc(tier: Tier) -> Result<()> {
+    let flags = [("RUSTDOCFLAGS", "-Dwarnings -Arustdoc::private_intra_doc_links")];
+    cargo(&["doc", tier.profile_flag(), "--workspace", "--no-deps", "--document-private-items"], &flags)
 }
 
 fn fix() -> Result<()> {
     cargo(&["fmt", "--all"], &[])?;
-    cargo(&["clippy", "--release", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"], &[])?;
+    cargo(&["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"], &[])?;
     cargo(&["fmt", "--all"], &[])
 }
 
-fn test(report: &mut RunReport, variables: &[(&str, &str)]) -> Result<()> {
-    suite::prerequisites()?;
-    check(report)?;
-    suite::run(report, variables)
+fn test(report: &mut RunReport, tier: Tier) -> Result<()> {
+    let server = check(report, tier)?;
+    suite::run(report, tier, &server.binary, &[])
+}
+
+fn bless(report: &mut RunReport, tier: Tier) -> Result<()> {
+    let server = report.phase("build and Rust lints", |_| test_build::run(tier))?;
+    suite::run(report, tier, &server.binary, &[("BLESS", "1")])
 }
 
 /// The standard output of a command that must succeed.
@@ -150,14 +177,16 @@ fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Builds the server and returns its path.
-fn server() -> Result<PathBuf> {
-    cargo(&["build", "--release", "--bin", "eddyline"], &[])?;
-    built("eddyline")
+/// Builds the server of a tier and returns its path.
+fn server(tier: Tier) -> Result<PathBuf> {
+    cargo(&["build", tier.profile_flag(), "--bin", "eddyline"], &[])?;
+    Ok(target_directory()?.join(if tier == Tier::Dev { "debug/eddyline" } else { "release/eddyline" }))
 }
 
 fn target_directory() -> Result<PathBuf> {
-    Ok(built("eddyline")?.ancestors().nth(2).context("the binary is in the target directory")?.to_owned())
+    let json = output(Command::new(program()).args(["metadata", "--format-version", "1", "--no-deps"]).current_dir(root()))?;
+    let metadata: serde_json::Value = serde_json::from_str(&json)?;
+    Ok(metadata["target_directory"].as_str().context("cargo does not tell its target directory")?.into())
 }
 
 fn dist() -> Result<()> {
@@ -169,7 +198,7 @@ fn dist() -> Result<()> {
 fn dev(args: &[&str]) -> Result<()> {
     let directory = std::env::temp_dir().join(format!("eddyline-dev-{}", std::process::id()));
     let directory = directory.display().to_string();
-    let mut all = vec!["run", "--release", "--bin", "eddyline", "--", "standalone", "--data-dir", &directory];
+    let mut all = vec!["run", "--bin", "eddyline", "--", "standalone", "--data-dir", &directory];
     all.extend(args);
     cargo(&all, &[])
 }
@@ -179,15 +208,9 @@ fn fuzz(seconds: u32, targets: &[&str]) -> Result<()> {
     let cover = root().join("fuzz/cover").display().to_string();
     let build = ["build", "--release", "-p", "eddyline-fuzz", "-p", "one-feature-set", "--features", "eddyline-fuzz/run"];
     cargo(&build, &[("RUSTC_WORKSPACE_WRAPPER", &cover)])?;
-    fuzz::run(&built("eddyline-fuzz")?, &root(), seconds, targets)
-}
-
-/// Where cargo puts a program.
-fn built(name: &str) -> Result<PathBuf> {
-    let metadata = Command::new(program()).args(["metadata", "--format-version", "1", "--no-deps"]).current_dir(root()).output()?;
-    Ok(cluster::binary(&String::from_utf8_lossy(&metadata.stdout))?.with_file_name(name))
+    fuzz::run(&target_directory()?.join("release/eddyline-fuzz"), &root(), seconds, targets)
 }
 
 fn dev_cluster(count: u16, flags: &[&str]) -> Result<()> {
-    cluster::run(&server()?, count, flags)
+    cluster::run(&server(Tier::Dev)?, count, flags)
 }

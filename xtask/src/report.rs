@@ -1,7 +1,7 @@
 //! Times the phases of `cargo xtask test`, and names its slowest and its skipped tests.
 
 use anyhow::Result;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const SLOWEST: usize = 10;
 /// `USER_HZ`, the unit of times in `/proc`.
@@ -12,6 +12,8 @@ pub(crate) struct RunReport {
     phases: Vec<String>,
     tests: Vec<(f64, String)>,
     pub skipped: Vec<String>,
+    /// Of the phase that ended last.
+    pub last_duration: Duration,
 }
 
 /// User and system time of all descendants that have ended and were waited for.
@@ -27,9 +29,10 @@ impl RunReport {
         let start = Instant::now();
         let cpu_before = children_cpu_seconds();
         let result = run(self);
-        let minutes = start.elapsed().as_secs_f64() / 60.0;
+        self.last_duration = start.elapsed();
+        let minutes = self.last_duration.as_secs_f64() / 60.0;
         let cpu_minutes = (children_cpu_seconds() - cpu_before) / 60.0;
-        self.phases.push(format!("{name:<24}{minutes:>8.1}{cpu_minutes:>13.1}{}", if result.is_ok() { "" } else { "  FAILED" }));
+        self.phases.push(format!("{name:<36}{minutes:>8.1}{cpu_minutes:>13.1}{}", if result.is_ok() { "" } else { "  FAILED" }));
         result
     }
 
@@ -53,7 +56,7 @@ impl RunReport {
         for (seconds, test) in self.tests.iter().take(SLOWEST) {
             println!("{seconds:>7.1} s  {test}");
         }
-        println!("\n{:<24} minutes  CPU-minutes\n{}", "Phase", self.phases.join("\n"));
+        println!("\n{:<36} minutes  CPU-minutes\n{}", "Phase", self.phases.join("\n"));
     }
 }
 

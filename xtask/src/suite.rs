@@ -3,45 +3,28 @@
 //! Conditional tests in `tests/it` are marked `#[ignore = ".."]` with their conditions, and run in a second pass if all of those hold.
 
 use crate::report::RunReport;
-use crate::{built, cargo, cargo_command, dist, lint, previous, program, root, target_directory, tidy};
+use crate::tier::Tier;
+use crate::{cargo_command, program, root, rustc_wrapper, tidy};
 use anyhow::{Context, Result, bail, ensure};
 use std::io::{BufRead, BufReader};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+const THREADS: &str = "RUST_TEST_THREADS";
 const NIGHTLY: &str = "nightly";
+const RELEASE: &str = "needs a release build";
 const POSTGRES: &str = "needs PostgreSQL";
 const SHARED: &str = "needs ../shared";
-
-/// Set where cargo calls this program in place of the compiler.
-pub(crate) const VARIABLE: &str = "XTASK_TEST_BUILD";
-
-/// Crates whose unit tests take far longer to optimise than to run. Integration tests still exercise their optimised build.
-const UNOPTIMISED: &[&str] = &[
-    "eddyline",
-    "eddyline_actors",
-    "eddyline_connect",
-    "eddyline_expr",
-    "eddyline_formats",
-    "eddyline_http",
-    "eddyline_iceberg",
-    "eddyline_objects",
-    "eddyline_pgwire",
-    "eddyline_protocol",
-    "eddyline_serving",
-    "eddyline_session",
-    "eddyline_sql",
-    "eddyline_udf",
-];
 
 /// A command that must succeed, and what provides it.
 const PREREQUISITES: &[(&[&str], &str)] = &[
     (&["cc", "--version"], "build-essential"),
     (&["c++", "--version"], "build-essential"),
+    (&["size", "--version"], "build-essential"),
     (&["make", "--version"], "build-essential"),
     (&["pkg-config", "--exists", "openssl", "zlib"], "pkg-config libssl-dev zlib1g-dev"),
     (&["kill", "-l"], "procps"),
+    (&["git", "--version"], "git"),
     (&["curl", "--version"], "curl"),
     (&["openssl", "version"], "openssl"),
     (&["python3", "-c", "import ensurepip"], "python3-venv"),
@@ -61,20 +44,6 @@ pub(crate) fn prerequisites() -> Result<()> {
     Ok(())
 }
 
-/// Answers cargo, which calls `xtask rustc ARGUMENTS ..`. Returns only on failure.
-///
-/// A cargo profile cannot tell a crate's test harness from its library, and a second profile would build every library twice.
-pub(crate) fn compile(compiler: &str, arguments: &[String]) -> std::io::Error {
-    let mut command = Command::new(compiler);
-    command.args(arguments);
-    let is_listed = lint::value(arguments, "--crate-name").is_some_and(|name| UNOPTIMISED.contains(&name));
-    if is_listed && arguments.iter().any(|argument| argument == "--test") {
-        // The last occurrence of a flag counts. Level 0 would otherwise enable debug assertions.
-        command.args(["-Copt-level=0", "-Cdebug-assertions=off"]);
-    }
-    command.exec()
-}
-
 /// Name and reason of each ignored test in a source file.
 fn ignored(source: &str) -> impl Iterator<Item = (&str, &str)> {
     source.split("\n#[ignore = \"").skip(1).filter_map(|rest| {
@@ -83,50 +52,88 @@ fn ignored(source: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// Whether a condition of an ignored test holds. In CI, a missing PostgreSQL fails the test instead of skipping it.
-fn holds(condition: &str, nightly: bool) -> bool {
+/// Full name and reason of each ignored test in `tests/it`.
+fn conditional_tests() -> Result<Vec<(String, String)>> {
+    let mut tests = Vec::new();
+    for file in tidy::files(&root(), &["tests/it"], "rs")? {
+        let module = file.strip_prefix(root().join("tests/it"))?.with_extension("").display().to_string().replace('/', "::");
+        let module = module.trim_end_matches("::mod");
+        tests.extend(ignored(&std::fs::read_to_string(&file)?).map(|(name, reason)| (format!("{module}::{name}"), reason.to_owned())));
+    }
+    Ok(tests)
+}
+
+/// Whether a condition of an ignored test holds. In CI and nightly, a missing PostgreSQL fails the test instead of skipping it.
+fn holds(condition: &str, tier: Tier) -> bool {
     match condition {
-        NIGHTLY => nightly,
+        NIGHTLY => tier == Tier::Nightly,
+        RELEASE => tier >= Tier::Full,
         SHARED => root().with_file_name("shared").join("data/flights").is_dir(),
         POSTGRES => {
-            std::env::var_os("CI").is_some()
+            tier == Tier::Nightly
+                || std::env::var_os("CI").is_some()
                 || works(&["sh", "-c", "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb || command -v micromamba"])
         }
         _ => false,
     }
 }
 
-/// Builds and runs the Rust tests, then the Python tests. Uses nextest where it is installed, else the built-in runner.
-pub(crate) fn run(report: &mut RunReport, variables: &[(&str, &str)]) -> Result<()> {
-    let nightly = variables.iter().any(|(name, _)| *name == "EDDYLINE_NIGHTLY");
-    let sources = tidy::files(&root(), &["tests/it"], "rs")?.iter().map(std::fs::read_to_string).collect::<Result<Vec<_>, _>>()?;
-    let conditional = sources.iter().flat_map(|source| ignored(source));
-    let (enabled, skipped): (Vec<_>, Vec<_>) =
-        conditional.partition(|(_, reason)| reason.split(", ").all(|condition| holds(condition, nightly)));
-    report.skipped = skipped.iter().map(|(name, reason)| format!("{name} ({reason})")).collect();
-
-    let this = std::env::current_exe()?.display().to_string();
-    // A wrapper of the user's, such as sccache, stays in place.
-    let wrapper: &[(&str, &str)] =
-        if std::env::var_os("RUSTC_WRAPPER").is_some() { &[] } else { &[("RUSTC_WRAPPER", &this), (VARIABLE, "1")] };
-    let for_cargo = &[variables, wrapper].concat();
-    report.phase("workspace and its tests", |_| cargo(&["test", "--release", "--workspace", "--no-run"], for_cargo))?;
-
-    let nextest = Command::new(program()).args(["nextest", "--version"]).output().is_ok_and(|o| o.status.success());
-    let mut command = if nextest { vec!["nextest", "run", "--profile", if nightly { NIGHTLY } else { "default" }] } else { vec!["test"] };
-    command.extend(["--release", "--workspace", "--no-fail-fast"]);
-    let mut outcome = report.phase("Rust tests", |report| rust_tests(report, &command, for_cargo));
-    if !enabled.is_empty() {
-        command.extend(["--test", "it", "--", "--ignored"]);
-        command.extend(enabled.iter().map(|(name, _)| name));
-        outcome = outcome.and(report.phase("conditional Rust tests", |report| rust_tests(report, &command, for_cargo)));
-    }
-    let binary = built("eddyline")?;
-    outcome.and(if nightly { nightly_pytest(report, &binary) } else { report.phase("Python tests", |_| pytest(&binary, &[], variables)) })
+/// The Rust tests whose names contain one of `only`, if that is not empty, and none of `except`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct RustSelection {
+    pub only: Vec<String>,
+    pub except: Vec<String>,
 }
 
-fn rust_tests(report: &mut RunReport, arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
-    let mut runner = cargo_command(arguments, variables).stderr(Stdio::piped()).spawn().context("cannot start cargo")?;
+impl RustSelection {
+    fn contains(&self, test: &str) -> bool {
+        let matches = |filters: &[String]| filters.iter().any(|filter| test.contains(filter));
+        (self.only.is_empty() || matches(&self.only)) && !matches(&self.except)
+    }
+
+    fn filters(&self) -> impl Iterator<Item = &str> {
+        let only = self.only.iter().map(String::as_str).filter(|filter| !filter.is_empty());
+        only.chain(self.except.iter().flat_map(|filter| ["--skip", filter]))
+    }
+}
+
+/// Runs the Rust tests and then the Python tests of a tier that is built.
+pub(crate) fn run(report: &mut RunReport, tier: Tier, binary: &Path, variables: &[(&str, &str)]) -> Result<()> {
+    let rust = report.phase("Rust tests", |report| rust_tests(report, tier, &RustSelection::default(), variables));
+    rust.and(report.phase("Python tests", |_| pytest(tier, binary, &[], variables)))
+}
+
+/// Uses nextest where it is installed, else the built-in runner.
+pub(crate) fn rust_tests(report: &mut RunReport, tier: Tier, selection: &RustSelection, variables: &[(&str, &str)]) -> Result<()> {
+    let conditional = conditional_tests()?.into_iter().filter(|(name, _)| selection.contains(name));
+    let (enabled, skipped): (Vec<_>, Vec<_>) =
+        conditional.partition(|(_, reason)| reason.split(", ").all(|condition| holds(condition, tier)));
+    report.skipped.extend(skipped.iter().map(|(name, reason)| format!("{name} ({reason})")));
+
+    let has_nextest = Command::new(program()).args(["nextest", "--version"]).output().is_ok_and(|output| output.status.success());
+    let mut command = match has_nextest {
+        true => vec!["nextest", "run", "--no-tests=pass", "--profile", if tier == Tier::Nightly { NIGHTLY } else { "default" }],
+        false => vec!["test"],
+    };
+    command.extend((tier >= Tier::Full).then_some("--release"));
+    command.extend(["--workspace", "--no-fail-fast"]);
+    // Many tests wait for a server, and none of the first tier bounds time.
+    let threads = (2 * std::thread::available_parallelism()?.get()).to_string();
+    let has_more_threads = tier == Tier::Dev && std::env::var_os(THREADS).is_none();
+    let variables = &[variables, has_more_threads.then_some((THREADS, threads.as_str())).as_slice()].concat();
+    let plain: Vec<&str> = command.iter().copied().chain(["--"]).chain(selection.filters()).collect();
+    let outcome = run_cargo_tests(report, &plain, variables);
+    if enabled.is_empty() {
+        return outcome;
+    }
+    command.extend(["--test", "it", "--", "--ignored", "--exact"]);
+    command.extend(enabled.iter().map(|(name, _)| name.as_str()));
+    outcome.and(run_cargo_tests(report, &command, variables))
+}
+
+fn run_cargo_tests(report: &mut RunReport, arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
+    let mut command = cargo_command(arguments, variables);
+    let mut runner = command.envs(rustc_wrapper::variables()?).stderr(Stdio::piped()).spawn().context("cannot start cargo")?;
     for line in BufReader::new(runner.stderr.take().context("stderr is piped")?).split(b'\n') {
         let line = String::from_utf8_lossy(&line?).into_owned();
         eprintln!("{line}");
@@ -136,19 +143,8 @@ fn rust_tests(report: &mut RunReport, arguments: &[&str], variables: &[(&str, &s
     Ok(())
 }
 
-/// The packages under test hold the tested binary, which saves a `dist` build.
-fn nightly_pytest(report: &mut RunReport, binary: &Path) -> Result<()> {
-    let target = target_directory()?;
-    let packages = target.join("tmp/packages");
-    report.phase("packages", |_| dist::run(&root(), binary, &packages))?;
-    let previous = report.phase("last release", |_| previous::server(&target))?;
-    let [packages, previous] = [packages, previous].map(|path| path.display().to_string());
-    let variables = [("TESTED_PACKAGES", packages.as_str()), ("TESTED_PREVIOUS_PROGRAM", &previous)];
-    report.phase("Python tests", |_| pytest(binary, &["--nightly"], &variables))
-}
-
-pub(crate) fn pytest(binary: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
-    python_runner(&[&["--binary", &binary.display().to_string()], arguments].concat(), variables)
+pub(crate) fn pytest(tier: Tier, binary: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
+    python_runner(&[&["--binary", &binary.display().to_string()], tier.pytest_flags(), arguments].concat(), variables)
 }
 
 pub(crate) fn python_runner(arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 pub fn python(name: &str, packages: &[&str]) -> PathBuf {
     install(name, &packages.join("\n"), "python3 with venv (Debian: python3-venv) and access to PyPI", |home| {
         succeeds(Command::new("python3").args(["-m", "venv"]).arg(home))
-            && succeeds(Command::new(home.join("bin/pip")).args(["install", "-q"]).args(packages))
+            && succeeds(Command::new(home.join("bin/pip")).args(["install", "-q", "--no-compile"]).args(packages))
     })
 }
 

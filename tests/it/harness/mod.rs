@@ -37,3 +37,12 @@ pub fn shared(path: &str) -> PathBuf {
 pub fn nightly() -> bool {
     std::env::var_os("EDDYLINE_NIGHTLY").is_some()
 }
+
+/// The size of a test in each tier: on the `dev` build, on the release build, and nightly.
+pub fn sized<T>(dev: T, full: T, at_night: T) -> T {
+    match (nightly(), cfg!(debug_assertions)) {
+        (true, _) => at_night,
+        (false, true) => dev,
+        (false, false) => full,
+    }
+}

@@ -299,7 +299,7 @@ fn world(seed: u64) -> FaultCounts {
 
 #[test]
 fn no_committed_file_and_no_acknowledged_row_is_lost() {
-    let (seeds, mut all) = (super::seeds(100, 10_000), FaultCounts::new());
+    let (seeds, mut all) = (super::seeds(crate::harness::sized(8, 100, 10_000)), FaultCounts::new());
     for seed in seeds.clone() {
         super::run(seed, world).into_iter().for_each(|(what, times)| *all.entry(what).or_default() += times);
     }

@@ -48,7 +48,7 @@ async fn any_flipped_bit_is_an_error_that_names_the_object() {
     let live = rows().iter().filter(|(_, v)| v.is_some()).count();
     assert_eq!(read_all(&fixture.open(version.clone()).await).await.unwrap(), live * 4);
     assert!(bytes.len() > 3_000);
-    for at in 0..bytes.len() {
+    for at in (0..bytes.len()).step_by(if cfg!(debug_assertions) { 7 } else { 1 }) {
         let damaged = StoreFixture::new("memory://damaged", config(), vec![table_desc(1), table_desc(2)]);
         let mut copy = bytes.to_vec();
         copy[at] ^= 1 << (at % 8);

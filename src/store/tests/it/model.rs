@@ -432,9 +432,10 @@ async fn run(seed: u64, steps: usize, fixture: StoreFixture, faulty: bool) {
     assert_eq!((verified.problems, verified.files), (vec![], named.len() as u64));
 }
 
-/// `count` for a nightly run, a quarter of them for a quick one.
+/// `count` for a nightly run, a quarter of them on a release build, and fewer on the `dev` build.
 fn seeds(count: u64) -> Vec<u64> {
-    let count = if std::env::var_os("EDDYLINE_NIGHTLY").is_some() { count } else { count.div_ceil(4) };
+    let divisor = if cfg!(debug_assertions) { 32 } else { 4 };
+    let count = if std::env::var_os("EDDYLINE_NIGHTLY").is_some() { count } else { count.div_ceil(divisor) };
     match std::env::var("EDDYLINE_SEED") {
         Ok(seed) => vec![seed.parse().expect("EDDYLINE_SEED is a number")],
         Err(_) => (0..std::env::var("EDDYLINE_CASES").ok().and_then(|c| c.parse().ok()).unwrap_or(count)).collect(),
