@@ -58,8 +58,10 @@ def run_phase(phase: str, binary: Path, tier: str, arguments: list[str]) -> int:
     python = python_environment("models" if phase == "models" else "tests") / "bin/python"
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     command = [str(python), "-m", "pytest", "-c", str(TESTS / "pytest.ini"), f"--phase={phase}", f"--tier={tier}", "-q", "--durations=10"]
+    # No test of the first tier bounds time, so more of them can wait at once.
+    workers = cores + (3 if tier == "dev" else 2)
     # By file, since the tests of a file share database servers and seeded generators.
-    command += [f"--numprocesses={cores + 2}", "--dist=loadfile", "--no-loadscope-reorder"]
+    command += [f"--numprocesses={workers}", "--dist=loadfile", "--no-loadscope-reorder"]
     if tier == "nightly":
         command.append(f"--timeout={NIGHTLY_TIMEOUT_SECONDS}")
     variables = SIZES[tier].get(phase, {}) | variables_for(binary) | PHASES[phase]

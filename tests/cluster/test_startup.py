@@ -9,7 +9,7 @@ from harness import Cluster, connect, texts, until
 from harness.bucket import failure
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 @pytest.mark.parametrize("has_disk", [True, False])
 def test_a_node_waits_out_an_outage(tmp_path, bucket, monkeypatch, capfd, has_disk):
     monkeypatch.setenv("TESTED_LOG", "warn")
@@ -47,7 +47,7 @@ def test_a_node_exits_if_its_requests_are_rejected(tmp_path, bucket, capfd, stat
     assert code in capfd.readouterr().err
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 @pytest.mark.parametrize(("status", "code"), [(503, "ServiceUnavailable"), (400, "RequestTimeout")])
 def test_a_new_cluster_waits_until_writes_succeed(tmp_path, bucket, monkeypatch, capfd, status, code):
     monkeypatch.setenv("TESTED_LOG", "warn")

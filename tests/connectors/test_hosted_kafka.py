@@ -144,7 +144,7 @@ def short_timeout_options(proxy, topic, seconds=10):
     return ", ".join([proxy.options(topic, "PLAIN"), *(f"properties.{setting}" for setting in settings)])
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 @pytest.mark.cluster_nightly
 def test_a_late_request_does_not_overwrite_newer_values(server, broker, folder):
     proxy, topic = SaslProxy(broker, folder), broker.topic()
@@ -175,7 +175,7 @@ def test_a_replaced_writer_sends_no_more(server, broker, folder, exactly_once):
     assert [json.loads(value)["v"][:3] for value in dict(broker.read(topic)).values()] == ["new"] * 250
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 @pytest.mark.cluster_nightly
 def test_batches_fit_the_topic_when_the_message_limit_is_raised(server, broker):
     topic = broker.topic(**{"max.message.bytes": "20000"})
@@ -185,7 +185,7 @@ def test_batches_fit_the_topic_when_the_message_limit_is_raised(server, broker):
     until(lambda: sorted(ids(broker, topic)) == list(range(5000)), True)
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 @pytest.mark.parametrize("setting", ["linger.ms = 5", "batch.size = 10000", "batch.num.messages = 5"])
 @pytest.mark.cluster_nightly
 def test_a_row_that_the_broker_rejects_in_a_transaction_is_recorded(server, broker, setting):
@@ -215,7 +215,7 @@ def test_a_batch_that_takes_longer_than_the_timeout_is_delivered(server, broker,
     until(lambda: sorted(ids(broker, topic)), list(range(count)), seconds=90)
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 @pytest.mark.parametrize("service", ["OAUTHBEARER", "AWS_MSK_IAM", "glue"])
 def test_a_rejected_login_names_its_failed_renewal(server, broker, folder, service):
     issuer, topic = TokenEndpoint(3600) if service == "OAUTHBEARER" else Sts(3600), broker.topic()
@@ -260,7 +260,7 @@ def test_a_failed_login_names_its_cause(server, broker, folder):
         assert cause in server.refusal(create.format("c", proxy.options(topic, mechanism), options))[1]
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_an_issuer_that_hangs_times_out(server, broker, folder):
     endpoint = TokenEndpoint()
     options = endpoint.options.replace(endpoint.url, Web(lambda *_: time.sleep(15)).url)

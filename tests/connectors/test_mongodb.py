@@ -175,7 +175,7 @@ def test_create_names_the_cause(server, mongo):
         assert cause in server.refusal(statement.replace("SOURCE shop", "SOURCE other"))[1]
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_tls_with_a_client_certificate(server, folder):
     certificates = Certificates(folder)
     mongo = MongoDb("--tlsMode=allowTLS", f"--tlsCertificateKeyFile={certificates.bundle('server')}", f"--tlsCAFile={certificates.authority}")
@@ -187,7 +187,7 @@ def test_tls_with_a_client_certificate(server, folder):
     follows(server, mongo)
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_a_new_primary(server):
     first = MongoDb()
     second = MongoDb(joins=first)
@@ -202,7 +202,7 @@ def test_a_new_primary(server):
     assert server.verified("t") == []
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_the_oplog_rolls_over(server):
     mongo = MongoDb("--oplogSize=8", "--syncdelay=1")
 
@@ -229,7 +229,7 @@ def test_the_oplog_rolls_over(server):
     follows(server, mongo)
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_a_restore_loses_what_only_the_snapshot_has_read(server, tmp_path):
     mongo = MongoDb()
     mongo.shop.create_collection("t", changeStreamPreAndPostImages={"enabled": True})

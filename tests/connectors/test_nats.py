@@ -85,7 +85,7 @@ def test_a_purge_and_a_new_stream_are_recorded(server, nats):
     server.expect(server.errors("t", "message"), lambda rows: len(rows) == 2 and "recreated" in rows[1][0])
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_a_quiet_period(server):
     nats = Nats('ping_interval: "1s"')
     nats.stream("events")

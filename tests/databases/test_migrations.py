@@ -310,7 +310,7 @@ def test_a_table_that_was_briefly_a_partition_is_copied_again(postgres, server):
     server.follows(postgres, "SELECT id FROM t UNION ALL SELECT -id FROM parent")
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_an_outage_does_not_add_to_the_retry_delay_of_a_migration(mysql, server):
     mysql.run("CREATE TABLE t (id INT, amount INT)", "INSERT INTO t VALUES (1, 7)")
     server.run(mysql.source())

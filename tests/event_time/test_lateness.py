@@ -167,6 +167,7 @@ def test_the_backfill_of_a_sink_makes_no_row_late(server):
 
 
 @pytest.mark.parametrize("time_type", ["TIMESTAMP", "TIMESTAMPTZ"])
+@pytest.mark.full
 def test_a_table_waits_for_the_slowest_split_of_its_sink(server, broker, time_type):
     topic = broker.topic(2)
     server.run(f"CREATE SOURCE taps ({COLUMNS}) WITH ({broker.options(topic)}, watermark.idle_timeout = 'off') FORMAT PLAIN ENCODE JSON")
@@ -179,7 +180,7 @@ def test_a_table_waits_for_the_slowest_split_of_its_sink(server, broker, time_ty
     value(server, "w", "w", 100 * 10**6)
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_error_records_are_readable_while_jobs_are_created(server):
     def create_jobs():
         with psycopg.connect(server.url, autocommit=True) as connection:

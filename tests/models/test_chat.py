@@ -198,7 +198,7 @@ def test_an_outage_gives_no_null_and_costs_no_budget(server, model):
     assert server.rows(server.errors("answered")) == []
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_a_prompt_that_always_fails_or_times_out_gets_an_error_record(server, model):
     model.gates_by_text["endless"] = gate = threading.Event()
     model.faults_by_text["crash"] = 500, {"error": {"message": "the runner has died"}}

@@ -35,6 +35,11 @@ def recall(connection, query="SELECT id FROM items ORDER BY v <-> '{}' LIMIT 10"
     return sum(len(set(a) & set(b)) for a, b in zip(found, exact, strict=True)) / sum(map(len, exact))
 
 
+def wait_for_an_inexact_answer(connection):
+    """It shows that the index is used. One round of queries can be exact by chance."""
+    until(lambda: recall(connection, "SELECT id FROM items ORDER BY v <-> '{}' LIMIT 1") < 1, True)
+
+
 def unused(server):
     metrics = requests.get(f"{server.http}/metrics", timeout=30).text
     return "eddyline_vector_index_unused_total" in metrics
@@ -57,7 +62,7 @@ def test_every_distance_and_spelling_finds_the_nearest_rows(items):
         assert recall(items.connection, f"SELECT id FROM items ORDER BY {order} LIMIT 10") >= 0.95, order
     assert recall(items.connection, "SELECT g FROM centres ORDER BY v <-> '{}' LIMIT 5 OFFSET 2") >= 0.95
     items.run("SET hnsw.ef_search = 1")
-    assert recall(items.connection, "SELECT id FROM items ORDER BY v <-> '{}' LIMIT 1") < 1, "the index is not used"
+    wait_for_an_inexact_answer(items.connection)
     definition = "CREATE INDEX near ON public.items USING hnsw (v vector_l2_ops) WITH (m='16', ef_construction='64')"
     assert items.rows("SELECT indexdef FROM pg_indexes WHERE indexname = 'near'") == [(definition,)]
 
@@ -209,4 +214,4 @@ def test_every_frontend_of_a_cluster_searches_the_index(tmp_path):
     until(lambda: texts(second, "SELECT count(*) FROM items"), [("1200",)])
     assert min(recall(first), recall(second)) >= 0.97
     second.execute("SET hnsw.ef_search = 1")
-    assert recall(second, "SELECT id FROM items ORDER BY v <-> '{}' LIMIT 1") < 1, "the index is not used"
+    wait_for_an_inexact_answer(second)

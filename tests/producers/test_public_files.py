@@ -65,6 +65,7 @@ DOCUMENTED = {
 
 
 @pytest.mark.parametrize("path", sorted(FORMATS.glob("parquet/*.parquet")), ids=lambda path: path.stem)
+@pytest.mark.full
 def test_parquet_equals_pyarrow(server, path):
     if path.stem in DOCUMENTED:
         column, values = DOCUMENTED[path.stem]

@@ -119,6 +119,7 @@ def ways(server, broker, registry, folder):
     return Ways(server, broker, registry, folder)
 
 
+@pytest.mark.full
 def test_text_goes_through_the_input_functions(ways, folder):
     ways.expected = inserted(ways.server, "expected", LITERALS)
     table = pa.Table.from_pylist(LITERALS)

@@ -94,6 +94,7 @@ def test_rows_equal_those_of_postgres(server, postgres):
 
 
 @pytest.mark.parametrize("workload", [forum, tpcc], ids=["forum", "tpcc"])
+@pytest.mark.full
 def test_the_queries_of_other_applications(server, postgres, workload):
     for side in (server, postgres):
         side.run(*workload.TABLES.format(users=USERS).split(";"))

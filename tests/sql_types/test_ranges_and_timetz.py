@@ -14,6 +14,7 @@ DAYS = ["2024-01-01", "2024-01-02", "infinity"]
 @pytest.mark.parametrize(
     ("of", "points"), [("int4range", "124"), ("numrange", ["1", "1.50", "2"]), ("daterange", DAYS), ("tstzrange", DAYS)]
 )
+@pytest.mark.full
 def test_operators_over_all_pairs(postgres, server, of, points):
     pairs = itertools.combinations_with_replacement(["", *points, ""], 2)
     ranges = ["empty", *dict.fromkeys(f"{left}{lower},{upper}{right}" for lower, upper in pairs for left in "[(" for right in "])")]

@@ -96,6 +96,7 @@ def test_flushed_and_compacted_rows_are_cached_before_they_are_read(start, bucke
         bucket.is_down = False
 
 
+@pytest.mark.full
 def test_the_disk_cache_survives_a_kill_and_damage_is_a_miss(start, bucket):
     server = start()
     read_everything(server)

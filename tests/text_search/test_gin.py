@@ -48,6 +48,7 @@ def plan(server, query):
 
 
 @pytest.mark.cluster_full
+@pytest.mark.full
 def test_answers_through_changes_and_a_kill(server, postgres):
     chance = random.Random(1)
     server.run("SET streaming_parallelism = 2")

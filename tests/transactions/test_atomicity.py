@@ -19,7 +19,7 @@ def test_a_new_column_appears_with_the_rows_of_its_commit(tmp_path):
         commit.result()
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_a_rollback_discards_its_rows_although_a_shard_is_slow_to_stop(tmp_path):
     # The server may retry the commit twice, so all three attempts must fail.
     fail_points = "actors_operator@2=error(3);actors_barrier@2=sleep(200);actors_operator@3=sleep(33000)"

@@ -117,6 +117,7 @@ def downgrade():
 """
 
 
+@pytest.mark.full
 def test_alembic(server, tmp_path):
     def alembic(*arguments):
         return tool(sys.executable, "-m", "alembic", *arguments, cwd=tmp_path)

@@ -86,7 +86,7 @@ def test_advisory_locks_wait_for_the_commit_of_a_killed_frontend(tmp_path):
         assert second.execute("SELECT count(*) - count(DISTINCT number) FROM tickets").fetchone() == (0,)
 
 
-@pytest.mark.nightly
+@pytest.mark.full
 def test_a_new_constraint_sees_a_write_that_timed_out(tmp_path):
     server = Server(tmp_path, EDDYLINE_FAILPOINTS="actors_operator@2=sleep(65000)")
     server.run("CREATE TABLE t (v int)", "CREATE MATERIALIZED VIEW slow AS SELECT * FROM t")

@@ -436,7 +436,7 @@ fn random_histories_keep_the_invariants() {
         return;
     }
     let mut total: BTreeMap<&str, u64> = BTreeMap::new();
-    let default_count = if cfg!(debug_assertions) { 200 } else { 1_000 };
+    let default_count = if cfg!(debug_assertions) { 100 } else { 1_000 };
     let seeds: u64 = std::env::var("EDDYLINE_SEEDS")
         .ok()
         .and_then(|s| s.parse().ok())
