@@ -22,6 +22,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// Their values appear in no output and no error.
+const SECRET_SETTINGS: [&str; 2] = ["root_password", "secret_key"];
+
 /// Flags of every subcommand that starts a server.
 #[derive(Args, Clone, Debug, Default, Serialize)]
 pub struct Flags {
@@ -444,7 +447,7 @@ impl Flags {
             }
         };
         let shown = |key: &str, value: &toml::Value| match (key, value.as_str()) {
-            ("root_password" | "secret_key", Some(text)) if !text.is_empty() && !text.starts_with('@') => format!("\"{HIDDEN}\""),
+            (_, Some(text)) if SECRET_SETTINGS.contains(&key) && !text.is_empty() && !text.starts_with('@') => format!("\"{HIDDEN}\""),
             ("store_url", Some(url)) => format!("{:?}", without_secrets(url)),
             _ => value.to_string(),
         };
@@ -460,13 +463,25 @@ impl Format for Toml {
 
     const NAME: &'static str = "TOML";
 
+    /// The parser's own message quotes the line, which may hold a secret.
     fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Self::Error> {
-        toml::from_str(text)
+        toml::from_str(text).map_err(|error| {
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+            serde::de::Error::custom(format!("line {}, column {column}: {}", before.matches('\n').count() + 1, error.message()))
+        })
     }
 }
 
 fn one_line(error: &figment::Error) -> String {
-    let first = error.clone().into_iter().next();
+    let first = error.clone().into_iter().next().map(|mut first| {
+        if let (Some(key), figment::error::Kind::InvalidType(..)) = (first.path.last(), &first.kind)
+            && SECRET_SETTINGS.contains(&key.as_str())
+        {
+            first.kind = figment::error::Kind::Message("expected a quoted string".into());
+        }
+        first
+    });
     let text = first.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
     let text = text.replace('\n', " ");
     // A misspelt variable or key: say which, not which struct.

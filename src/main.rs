@@ -101,7 +101,8 @@ fn main() -> ExitCode {
         }
         Some(Command::Config(flags)) => match flags.explain() {
             Ok(lines) => {
-                lines.iter().for_each(|l| println!("{l}"));
+                // A reader such as `head` may close the pipe early.
+                let _ = writeln!(std::io::stdout(), "{}", lines.join("\n"));
                 ExitCode::SUCCESS
             }
             Err(error) => report_usage_error(&error),

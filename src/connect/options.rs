@@ -6,6 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
+/// Longer durations mean the same, "never", and would overflow a deadline.
+const LONGEST_DURATION: Duration = Duration::from_secs(100_000 * 365 * 86_400);
+/// Each split of a generator has an offset in every checkpoint.
+const MAX_SPLITS: u64 = 65_536;
+
 /// The options of one clause, and which of them have been read.
 pub(crate) struct OptionReader<'a> {
     values: &'a BTreeMap<String, String>,
@@ -86,6 +91,14 @@ impl<'a> OptionReader<'a> {
         match self.parse::<u64>(name, &wanted)? {
             Some(n) if n < least => Err(invalid(name, &n.to_string(), &wanted)),
             n => Ok(n.unwrap_or(default)),
+        }
+    }
+
+    /// The number of splits of a generator.
+    pub(crate) fn splits(&mut self, name: &str) -> Result<u64> {
+        match self.number(name, 1, 1)? {
+            count @ ..=MAX_SPLITS => Ok(count),
+            count => Err(invalid(name, &count.to_string(), &format!("at most {MAX_SPLITS}"))),
         }
     }
 
@@ -184,7 +197,7 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
         total = total.checked_add(Duration::try_from_secs_f64(number * seconds).ok()?)?;
         rest = rest[end..].trim_start();
     }
-    Some(total)
+    Some(total.min(LONGEST_DURATION))
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub fn remove(name: &str) {
 fn settings(spec: &ConnectorSpec) -> Result<(String, u64)> {
     let mut options = OptionReader::new(&spec.options);
     let name = options.required("preload.name", "the name that the chunks were put under")?.to_owned();
-    let splits = options.number("preload.split.num", 1, 1)?;
+    let splits = options.splits("preload.split.num")?;
     options.finish("connector \"preload\"")?;
     Ok((name, splits))
 }

@@ -101,7 +101,7 @@ impl RateMeter {
         let max_rows = max_rows.max(1);
         let Some(rate) = self.per_second else { return Ok(max_rows) };
         let group = ((rate * GROUP_SECONDS) as u64).clamp(1, max_rows as u64);
-        let scheduled = (elapsed.as_secs_f64() * rate + 1e-6) as u64 + group;
+        let scheduled = ((elapsed.as_secs_f64() * rate + 1e-6) as u64).saturating_add(group);
         let most_behind = ((rate * MAX_BURST_SECONDS) as u64).max(group);
         self.given = self.given.max(scheduled.saturating_sub(most_behind));
         let due = scheduled.saturating_sub(self.given);

@@ -5,6 +5,9 @@
 //! `upload`, `tickets`, `etag`, `openapi`, `status`, `console`.
 //! Requests reach the engines through a session, as on the PostgreSQL protocol. Only this crate depends on actix-web.
 
+// Proving `Send` for a handler that awaits a statement goes deeper than the default.
+#![recursion_limit = "256"]
+
 mod app;
 mod arrow_response;
 mod arrow_schema;

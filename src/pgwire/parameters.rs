@@ -157,7 +157,10 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
             };
             array!(Date32Array, i32::try_from(days).map_err(|_| Error::user(SqlState::DATETIME_OVERFLOW, "date out of range"))?)
         }
-        PG_TIME => array!(Time64MicrosecondArray, i64::from_be_bytes(fixed(value)?)),
+        PG_TIME => match i64::from_be_bytes(fixed(value)?) {
+            micros @ 0..=86_400_000_000 => array!(Time64MicrosecondArray, micros),
+            _ => return Err(Error::user(SqlState::DATETIME_OVERFLOW, "time out of range").into()),
+        },
         PG_TIMESTAMP | PG_TIMESTAMPTZ => {
             let micros = match i64::from_be_bytes(fixed(value)?) {
                 infinite @ (i64::MIN | i64::MAX) => infinite,

@@ -35,7 +35,7 @@ impl AsOfResolver {
         let millis = if value.data_type().is_integer() {
             match number(DataType::Int64)? {
                 epoch if epoch >= MIN_EPOCH_LITERAL => return Ok(Epoch(epoch as u64)),
-                seconds => seconds * 1000,
+                seconds => seconds.saturating_mul(1000),
             }
         } else {
             number(DataType::Timestamp(TimeUnit::Millisecond, None))?

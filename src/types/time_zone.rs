@@ -4,7 +4,7 @@
 
 use crate::{Error, Result, SqlState};
 use arrow::datatypes::{DataType, Field, FieldRef};
-use chrono::{DateTime, LocalResult, Offset, TimeDelta, TimeZone};
+use chrono::{DateTime, LocalResult, Offset, TimeDelta, TimeZone, Utc};
 use chrono_tz::{TZ_VARIANTS, Tz};
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -145,7 +145,7 @@ impl Zone {
 
     /// Seconds east of Greenwich at an instant, given in microseconds since the Unix epoch.
     pub fn offset_at(self, instant: i64) -> i32 {
-        match (self, DateTime::from_timestamp_micros(instant)) {
+        match (self, calendar_time(instant)) {
             (Zone::Fixed(seconds), _) => seconds,
             (Zone::Named(zone), Some(time)) => zone.offset_from_utc_datetime(&time.naive_utc()).fix().local_minus_utc(),
             (Zone::Named(_), None) => 0,
@@ -154,7 +154,7 @@ impl Zone {
 
     /// The abbreviation in effect at an instant.
     pub fn abbreviation_at(self, instant: i64) -> String {
-        match (self, DateTime::from_timestamp_micros(instant)) {
+        match (self, calendar_time(instant)) {
             (Zone::Fixed(0), _) => "UTC".into(),
             (Zone::Named(zone), Some(time)) => zone.offset_from_utc_datetime(&time.naive_utc()).to_string(),
             _ => offset_text(self.offset_at(instant)),
@@ -168,7 +168,7 @@ impl Zone {
 
     /// The instant of a wall-clock time. A repeated time is the later one; a skipped time has the offset from before the gap.
     pub fn to_instant(self, local: i64) -> i64 {
-        let (Zone::Named(zone), Some(time)) = (self, DateTime::from_timestamp_micros(local)) else {
+        let (Zone::Named(zone), Some(time)) = (self, calendar_time(local)) else {
             return shifted(local, -self.offset_at(local));
         };
         let offset = match zone.offset_from_local_datetime(&time.naive_utc()) {
@@ -177,6 +177,13 @@ impl Zone {
         };
         shifted(local, -offset.fix().local_minus_utc())
     }
+}
+
+/// The date and time by which a zone's rules are looked up. chrono ends in the year 262142, before timestamps do, and the calendar repeats every 400 years.
+fn calendar_time(micros: i64) -> Option<DateTime<Utc>> {
+    const FORTY_MILLENNIA: i64 = 100 * 146_097 * 86_400 * SECOND;
+    let is_late = micros > 6 * FORTY_MILLENNIA && micros < i64::MAX;
+    DateTime::from_timestamp_micros(if is_late { micros - FORTY_MILLENNIA } else { micros })
 }
 
 fn shifted(micros: i64, seconds: i32) -> i64 {

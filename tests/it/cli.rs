@@ -38,6 +38,16 @@ fn an_unknown_key_in_a_file_or_variable() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("EDDYLINE_CHEKPOINT_INTERVAL"), "{output:?}");
 }
 
+#[test]
+fn an_error_in_the_settings_file_shows_no_secret() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    for (value, place) in [("s3cr3t", "line 2, column 17"), ("\"s3cr3t", "line 2"), ("531337", "root_password")] {
+        std::fs::write(&file, format!("parallelism = 1\nroot_password = {value}\n")).expect("written");
+        let text = refused(&["config", "--config", &file.path().display().to_string()]);
+        assert!(text.contains(place) && !text.contains(value.trim_matches('"')), "{text}");
+    }
+}
+
 #[tokio::test]
 async fn a_server_starts_with_the_variables_of_a_kubernetes_pod() {
     let dir = tempfile::tempdir().expect("a directory");

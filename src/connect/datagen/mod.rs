@@ -62,7 +62,7 @@ impl DatagenSpec {
         OptionReader::new(&spec.encode_options).finish("ENCODE of connector \"datagen\"")?;
         let mut options = OptionReader::new(&spec.options);
         let per_second = options.number("datagen.rows.per.second", 1, 5000)? as f64;
-        let splits = options.number("datagen.split.num", 1, 1)?;
+        let splits = options.splits("datagen.split.num")?;
         let fields = spec.columns.iter().map(|c| FieldGenerator::parse(c, &mut options)).collect::<Result<Vec<_>>>()?;
         options.finish("connector \"datagen\"")?;
         let rows = fields.iter().filter_map(FieldGenerator::rows).min();

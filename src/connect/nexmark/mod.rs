@@ -138,7 +138,7 @@ impl NexmarkSpec {
             text if text.eq_ignore_ascii_case("bid") => NexmarkEventKind::Bid,
             other => return Err(invalid("nexmark.table.type", other, wanted)),
         };
-        let splits = options.number("nexmark.split.num", 1, 1)?;
+        let splits = options.splits("nexmark.split.num")?;
         let events = match options.text("nexmark.event.num") {
             // RisingWave's spelling of "unbounded".
             None | Some("-1") => None,

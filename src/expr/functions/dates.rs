@@ -3,7 +3,7 @@
 use super::Overload;
 use super::kernel::{Bool, Date, Float8, Int4, Int8, Interval, Text, Time, Timestamp, Timestamptz, functions};
 use crate::errors::from_arrow;
-use crate::operators::time::{move_moment, scale, span};
+use crate::operators::time::{move_moment, span};
 use arrow::datatypes::IntervalMonthDayNano;
 use eddyline_types::time_parse::days_from_civil;
 use eddyline_types::time_parse::{POSTGRES_EPOCH, round_micros};
@@ -181,7 +181,8 @@ fn truncate_in(zone: Zone, field: &str, instant: i64) -> Result<i64> {
 /// The interval with these sums of fields, divided by `count`.
 pub(super) fn interval_quotient(months: i64, days: i64, micros: i64, count: i64) -> Result<IntervalMonthDayNano> {
     let field = |sum: i64| i32::try_from(sum).map_err(|_| out_of_range("interval"));
-    let mut value = scale(IntervalMonthDayNano::new(field(months)?, field(days)?, 0), 1.0 / count as f64).map_err(from_arrow)?;
+    let mut value =
+        crate::operators::time::divide(IntervalMonthDayNano::new(field(months)?, field(days)?, 0), count as f64).map_err(from_arrow)?;
     let micros = if count == 1 { micros } else { (micros as f64 / count as f64).round_ties_even() as i64 };
     value.nanoseconds = micros.checked_mul(1000).and_then(|n| n.checked_add(value.nanoseconds)).ok_or_else(|| out_of_range("interval"))?;
     Ok(value)
@@ -195,7 +196,8 @@ pub(super) fn all() -> Vec<Overload> {
         "eddy_round_time"(time: Timestamptz, digits: Int4) -> Timestamptz { round_micros(time, digits, POSTGRES_EPOCH) }
         "eddy_round_time"(time: Time, digits: Int4) -> Time { round_micros(time, digits, 0) }
         "eddy_round_time"(value: Interval, digits: Int4) -> Interval {
-            IntervalMonthDayNano { nanoseconds: round_micros(value.nanoseconds / 1000, digits, 0).saturating_mul(1000), ..value }
+            let nanoseconds = round_micros(value.nanoseconds / 1000, digits, 0).checked_mul(1000).ok_or_else(|| out_of_range("interval"))?;
+            IntervalMonthDayNano { nanoseconds, ..value }
         }
         "eddy_interval_months"(value: Interval) -> Int4 { value.months }
         "eddy_interval_days"(value: Interval) -> Int4 { value.days }

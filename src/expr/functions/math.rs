@@ -1,7 +1,7 @@
 //! Mathematical functions on floats and integers (Postgres' chapter 9.3).
 
 use super::Overload;
-use super::kernel::{Float8, Int2, Int4, Int8, functions};
+use super::kernel::{Float4, Float8, Int2, Int4, Int8, functions};
 use eddyline_types::{Error, Result, SqlState};
 use std::f64::consts::PI;
 
@@ -154,11 +154,19 @@ fn width_bucket(value: f64, low: f64, high: f64, count: i32) -> Result<i32> {
     })
 }
 
+/// Above this, the standard library's `asinh` and `acosh` may overflow inside, and both equal `ln(2x)`.
+const HUGE: f64 = 1e150;
+
+fn log_of_double(value: f64) -> f64 {
+    value.ln() + std::f64::consts::LN_2
+}
+
 pub(super) fn all() -> Vec<Overload> {
     functions! {
         "abs"(a: Int2) -> Int2 { a.checked_abs().ok_or_else(|| out_of_range("smallint")) }
         "abs"(a: Int4) -> Int4 { a.checked_abs().ok_or_else(|| out_of_range("integer")) }
         "abs"(a: Int8) -> Int8 { a.checked_abs().ok_or_else(|| out_of_range("bigint")) }
+        "abs"(a: Float4) -> Float4 { a.abs() }
         "abs"(a: Float8) -> Float8 { a.abs() }
         "cbrt"(a: Float8) -> Float8 { a.cbrt() + 0.0 }
         "sqrt"(a: Float8) -> Float8 {
@@ -213,10 +221,10 @@ pub(super) fn all() -> Vec<Overload> {
         "sinh"(a: Float8) -> Float8 { a.sinh() + 0.0 }
         "cosh"(a: Float8) -> Float8 { a.cosh() }
         "tanh"(a: Float8) -> Float8 { a.tanh() + 0.0 }
-        "asinh"(a: Float8) -> Float8 { a.asinh() + 0.0 }
+        "asinh"(a: Float8) -> Float8 { if a.abs() > HUGE { log_of_double(a.abs()).copysign(a) } else { a.asinh() + 0.0 } }
         "acosh"(a: Float8) -> Float8 {
             within(a, a >= 1.0)?;
-            a.acosh()
+            if a > HUGE { log_of_double(a) } else { a.acosh() }
         }
         "atanh"(a: Float8) -> Float8 {
             within(a, a.abs() <= 1.0)?;

@@ -306,6 +306,7 @@ impl ParsedTimeFields {
                 return Ok(monday + day - 1);
             }
         }
+        let year = self.iso_year.unwrap_or(year);
         // The default date is the first day of 1 BC.
         let first = first_day(year);
         if let Some(of_year) = self.of_year {

@@ -119,7 +119,7 @@ fn split_part<'a>(text: &'a str, at: &str, number: i32) -> Result<&'a str> {
         return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "field position must not be zero"));
     }
     if at.is_empty() {
-        return Ok(if number.abs() == 1 { text } else { "" });
+        return Ok(if number.unsigned_abs() == 1 { text } else { "" });
     }
     let index = number.unsigned_abs() as usize - 1;
     Ok(if number > 0 { text.split(at).nth(index) } else { text.rsplit(at).nth(index) }.unwrap_or(""))

@@ -276,7 +276,7 @@ fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> 
         (T::Interval(_), T::Float64) => {
             let scaled = |i, f: f64| match op {
                 Arithmetic::Divide if f == 0.0 => Err(ArrowError::DivideByZero),
-                Arithmetic::Divide => time::scale(i, 1.0 / f),
+                Arithmetic::Divide => time::divide(i, f),
                 _ => time::scale(i, f),
             };
             Ok(Arc::new(zip::<IntervalMonthDayNanoType, Float64Type, IntervalMonthDayNanoType>(left, right, scaled)?))

@@ -65,7 +65,16 @@ fn rounded(value: f64) -> f64 {
 
 /// Multiplies an interval. Fractional months carry into days at 30 each, and fractional days into time at 24 hours each.
 pub fn scale(value: IntervalMonthDayNano, factor: f64) -> Result<IntervalMonthDayNano, ArrowError> {
-    let (months, days) = (f64::from(value.months) * factor, f64::from(value.days) * factor);
+    scaled(value, |field| field * factor)
+}
+
+/// Divides an interval. The divisor's inverse would be rounded, which shows in the microseconds.
+pub fn divide(value: IntervalMonthDayNano, divisor: f64) -> Result<IntervalMonthDayNano, ArrowError> {
+    scaled(value, |field| field / divisor)
+}
+
+fn scaled(value: IntervalMonthDayNano, apply: impl Fn(f64) -> f64) -> Result<IntervalMonthDayNano, ArrowError> {
+    let (months, days) = (apply(f64::from(value.months)), apply(f64::from(value.days)));
     let whole = |v: f64| if (-2_147_483_648.0..2_147_483_648.0).contains(&v) { Ok(v as i32) } else { Err(out_of_range()) };
     let month_days = rounded((months - months.trunc()) * DAYS_PER_MONTH);
     let mut day = whole(days)?.checked_add(month_days.trunc() as i32).ok_or_else(out_of_range)?;
@@ -74,7 +83,7 @@ pub fn scale(value: IntervalMonthDayNano, factor: f64) -> Result<IntervalMonthDa
         day = day.checked_add((seconds / DAY_SECONDS) as i32).ok_or_else(out_of_range)?;
         seconds %= DAY_SECONDS;
     }
-    let micros = ((value.nanoseconds / 1000) as f64 * factor + seconds * 1e6).round_ties_even();
+    let micros = (apply((value.nanoseconds / 1000) as f64) + seconds * 1e6).round_ties_even();
     if micros.is_nan() || micros.abs() >= 9.2e15 {
         return Err(out_of_range());
     }

@@ -111,16 +111,21 @@ fn text(value: impl Into<String>) -> Option<ScalarValue> {
 
 /// A number argument, however it is typed.
 pub fn number(value: Option<&ScalarValue>) -> Option<i64> {
-    let array = value?.cast_to(&DataType::Int64).ok()?.to_array().ok()?;
+    let array = converted(value?, &DataType::Int64)?;
     let array = array.as_primitive_opt::<Int64Type>()?;
     array.is_valid(0).then(|| array.value(0))
 }
 
 /// A text argument, however it is typed.
 pub fn string(value: Option<&ScalarValue>) -> Option<String> {
-    match value?.cast_to(&DataType::Utf8).ok()? {
-        ScalarValue::Utf8(text) => text,
-        _ => None,
+    converted(value?, &DataType::Utf8)?.as_string_opt::<i32>()?.iter().next()?.map(str::to_owned)
+}
+
+/// Arrow's casts do not know how a `numeric` is stored.
+fn converted(value: &ScalarValue, to: &DataType) -> Option<ArrayRef> {
+    match value.data_type() {
+        eddyline_types::numeric::NUMERIC => eddyline_expr::assignment::assign(&value.to_array().ok()?, to).ok(),
+        _ => value.cast_to(to).ok()?.to_array().ok(),
     }
 }
 
@@ -159,7 +164,9 @@ pub(super) fn stateless() -> Vec<ScalarUDF> {
         all.push(function(name, DataType::Int64, |_| Some(ScalarValue::Int64(Some(0)))));
     }
     all.push(function("format_type", DataType::Utf8, |row| text(format_type(number(row.first())?, number(row.get(1))))));
-    all.push(function("pg_size_pretty", DataType::Utf8, |row| number(row.first()).and_then(|n| text(pretty_size(n)))));
+    all.push(fallible("pg_size_pretty", DataType::Utf8, |row| {
+        Ok(string(row.first()).map(|bytes| pretty_size(&bytes)).transpose()?.and_then(text))
+    }));
     for name in ["getdatabaseencoding", "pg_encoding_to_char"] {
         all.push(function(name, DataType::Utf8, |_| text("UTF8")));
     }
@@ -167,15 +174,23 @@ pub(super) fn stateless() -> Vec<ScalarUDF> {
     all
 }
 
-fn pretty_size(bytes: i64) -> String {
-    let mut value = bytes;
-    for unit in ["bytes", "kB", "MB", "GB"] {
-        if value.abs() < 10 * 1024 {
-            return format!("{value} {unit}");
-        }
-        value = (value + 512) / 1024;
+/// `bytes` is the text of a `bigint` or a `numeric`.
+fn pretty_size(bytes: &str) -> Result<String> {
+    let whole = bytes.split('.').next().unwrap_or_default().parse::<i128>();
+    let whole = whole.map_err(|_| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("\"{bytes}\" is out of range for a size")))?;
+    if whole.unsigned_abs() < 10 * 1024 {
+        return Ok(format!("{bytes} bytes"));
     }
-    format!("{value} TB")
+    // Counted in half units, so that only the last step rounds.
+    let mut halves = whole / 512;
+    let mut unit = "kB";
+    for larger in ["MB", "GB", "TB", "PB"] {
+        if halves.abs() < 20 * 1024 - 1 {
+            break;
+        }
+        (halves, unit) = (halves / 1024, larger);
+    }
+    Ok(format!("{} {unit}", (halves + halves.signum()) / 2))
 }
 
 /// Bytes of a relation's tables in files and in the memtable. `None`: of all relations.

@@ -4,7 +4,7 @@ use super::{Decorrelator, filtered, only};
 use arrow::datatypes::DataType;
 use datafusion::common::{Column, Result as DfResult, ScalarValue};
 use datafusion::logical_expr::expr::Sort as SortExpr;
-use datafusion::logical_expr::{Expr, Limit, LogicalPlan, Projection, Window, lit};
+use datafusion::logical_expr::{Expr, Limit, LogicalPlan, Projection, Window, lit, when};
 use eddyline_expr::casts;
 use std::sync::Arc;
 
@@ -13,6 +13,14 @@ pub(crate) fn below_projection(limit: &Limit) -> DfResult<Option<LogicalPlan>> {
     let LogicalPlan::Projection(p) = limit.input.as_ref() else { return Ok(None) };
     let limit = LogicalPlan::Limit(Limit { input: p.input.clone(), ..limit.clone() });
     Ok(Some(LogicalPlan::Projection(Projection::try_new_with_schema(p.expr.clone(), Arc::new(limit), p.schema.clone())?)))
+}
+
+/// OFFSET plus LIMIT. The sum saturates, since a client may write the largest `bigint` for "no limit".
+pub(crate) fn last_rank(skip: Expr, fetch: Expr) -> DfResult<Expr> {
+    match (skip.as_literal(), fetch.as_literal()) {
+        (Some(ScalarValue::Int64(Some(skip))), Some(ScalarValue::Int64(Some(fetch)))) => Ok(lit(skip.saturating_add(*fetch))),
+        _ => when(fetch.clone().gt(lit(i64::MAX) - skip.clone()), lit(i64::MAX)).otherwise(skip + fetch),
+    }
 }
 
 /// The rows of each key that a LIMIT lets pass.
@@ -36,7 +44,7 @@ pub(super) fn ranked(
     let skipped = skip.cloned().unwrap_or_else(|| Expr::Literal(ScalarValue::Int64(Some(0)), None));
     let mut conditions = vec![rank.clone().gt(skipped.clone())];
     if let Some(fetch) = fetch {
-        conditions.push(rank.lt_eq(skipped + fetch.clone()));
+        conditions.push(rank.lt_eq(last_rank(skipped, fetch.clone())?));
     }
     only(filtered(plan, conditions)?, &shown)
 }

@@ -101,8 +101,8 @@ pub fn number(raw: &str, out: &mut Vec<u8>) -> Result<()> {
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let digits = format!("{whole}{fraction}");
     // Where the point is among the digits, and how many are shown behind it.
-    let point = whole.len() as i64 + exponent;
-    let behind = (fraction.len() as i64 - exponent).max(0);
+    let point = exponent.saturating_add(whole.len() as i64);
+    let behind = (fraction.len() as i64).saturating_sub(exponent).max(0);
     let is_zero = digits.bytes().all(|d| d == b'0');
     if behind > MAX_DIGITS || (point > MAX_DIGITS && !is_zero) {
         return Err(out_of_range());

@@ -4,10 +4,12 @@ use super::scope::FromItem;
 use super::{OrderSource, QueryBinder, RowSet, plans, refuse};
 use crate::bind::expr::{TypedExpr, constant};
 use crate::parse::token_rewrites;
+use crate::unnest::last_rank;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, Limit, LogicalPlan, lit};
 use datafusion::scalar::ScalarValue;
+use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::pg_types;
 use eddyline_types::numeric::NumberType;
 use eddyline_types::{Error, Result, SqlState};
@@ -87,7 +89,8 @@ impl QueryBinder<'_> {
         let (kept, keys) = (plans::columns(&rows.plan), self.rely_on(&rows.order));
         let skip =
             skip.map(|skip| self.call("coalesce", vec![TypedExpr::new(skip, DataType::Int64), TypedExpr::literal(0i64)])).transpose()?;
-        let last = count.map(|count| count + skip.as_ref().map_or(lit(0i64), |skip| skip.expr.clone()));
+        let last = count.map(|count| last_rank(skip.as_ref().map_or(lit(0i64), |skip| skip.expr.clone()), count));
+        let last = last.transpose().map_err(from_datafusion)?;
         let (mut conditions, mut ranked) = (Vec::new(), None);
         for (function, bound, is_upper) in [("row_number", skip.map(|skip| skip.expr), false), (function, last, true)] {
             let Some(bound) = bound else { continue };
