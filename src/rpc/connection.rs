@@ -37,8 +37,8 @@ pub const WRITE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else
 
 /// An idle side sends a heartbeat at this interval.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
-/// The connection fails if nothing is received for this long.
-pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The connection fails if nothing is received for this long. Unoptimised code can keep a busy node's runtime from sending for seconds.
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(if cfg!(all(debug_assertions, not(test))) { 10 } else { 2 });
 
 /// Serves incoming calls and streams.
 ///

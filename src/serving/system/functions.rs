@@ -421,9 +421,9 @@ mod tests {
 
     #[test]
     fn sizes_read_as_postgres_writes_them() {
-        assert_eq!(pretty_size(10), "10 bytes");
-        assert_eq!(pretty_size(20 * 1024), "20 kB");
-        assert_eq!(pretty_size(30 << 20), "30 MB");
+        assert_eq!(pretty_size("10").unwrap(), "10 bytes");
+        assert_eq!(pretty_size("20480").unwrap(), "20 kB");
+        assert_eq!(pretty_size("31457280").unwrap(), "30 MB");
     }
 
     #[test]
