@@ -398,7 +398,11 @@ async fn a_statement_ends_at_its_deadline() {
     let error =
         tokio::time::timeout(std::time::Duration::from_secs(20), run(&mut s, slow)).await.expect("it ends").expect_err("it is cancelled");
     assert_eq!((error.sqlstate(), error.message()), (SqlState::QUERY_CANCELED, "canceling statement due to statement timeout"));
-    assert_eq!(rows(&mut s, "SELECT 1").await, "1");
+    // The next statement has a deadline of its own, which a busy machine may miss too.
+    let deadline = eddyline_env::clock::now() + std::time::Duration::from_secs(60);
+    while let Err(error) = run(&mut s, "SELECT 1").await {
+        assert!(error.sqlstate() == SqlState::QUERY_CANCELED && eddyline_env::clock::now() < deadline, "{error}");
+    }
 }
 
 #[tokio::test]

@@ -159,10 +159,7 @@ fn fix() -> Result<()> {
 
 fn test(report: &mut RunReport, tier: Tier) -> Result<()> {
     let server = check(report, tier)?;
-    match tier {
-        Tier::Dev => report.phase("Rust and Python tests", |report| suite::run_side_by_side(report, &server.binary)),
-        Tier::Full | Tier::Nightly => suite::run(report, tier, &server.binary, &[]),
-    }
+    suite::run(report, tier, &server.binary, &[])
 }
 
 fn bless(report: &mut RunReport, tier: Tier) -> Result<()> {

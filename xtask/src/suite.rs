@@ -10,6 +10,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+const THREADS: &str = "RUST_TEST_THREADS";
 const NIGHTLY: &str = "nightly";
 const RELEASE: &str = "needs a release build";
 const POSTGRES: &str = "needs PostgreSQL";
@@ -102,22 +103,6 @@ pub(crate) fn run(report: &mut RunReport, tier: Tier, binary: &Path, variables: 
     rust.and(report.phase("Python tests", |_| pytest(tier, binary, &[], variables)))
 }
 
-/// Runs both halves of the first tier at once. Each often waits for a server, and neither bounds time.
-pub(crate) fn run_side_by_side(report: &mut RunReport, binary: &Path) -> Result<()> {
-    // The pipe holds pytest's output until that of the Rust tests has ended. If it fills, pytest waits.
-    let (mut output, writer) = std::io::pipe()?;
-    let mut command = python_command(&["--binary", &binary.display().to_string()], &[]);
-    let mut python = command.stdout(writer.try_clone()?).stderr(writer).spawn().context("cannot start python3")?;
-    drop(command);
-    let rust = rust_tests(report, Tier::Dev, &RustSelection::default(), &[]);
-    std::io::copy(&mut output, &mut std::io::stdout())?;
-    match (rust, python.wait()?.success()) {
-        (rust, true) => rust,
-        (Ok(()), false) => bail!("Python tests failed"),
-        (Err(error), false) => bail!("{error:#}, and Python tests failed"),
-    }
-}
-
 /// Uses nextest where it is installed, else the built-in runner.
 pub(crate) fn rust_tests(report: &mut RunReport, tier: Tier, selection: &RustSelection, variables: &[(&str, &str)]) -> Result<()> {
     let conditional = conditional_tests()?.into_iter().filter(|(name, _)| selection.contains(name));
@@ -132,6 +117,10 @@ pub(crate) fn rust_tests(report: &mut RunReport, tier: Tier, selection: &RustSel
     };
     command.extend((tier >= Tier::Full).then_some("--release"));
     command.extend(["--workspace", "--no-fail-fast"]);
+    // Many tests wait for a server, and none of the first tier bounds time.
+    let threads = (2 * std::thread::available_parallelism()?.get()).to_string();
+    let has_more_threads = tier == Tier::Dev && std::env::var_os(THREADS).is_none();
+    let variables = &[variables, has_more_threads.then_some((THREADS, threads.as_str())).as_slice()].concat();
     let plain: Vec<&str> = command.iter().copied().chain(["--"]).chain(selection.filters()).collect();
     let outcome = run_cargo_tests(report, &plain, variables);
     if enabled.is_empty() {
@@ -159,16 +148,10 @@ pub(crate) fn pytest(tier: Tier, binary: &Path, arguments: &[&str], variables: &
 }
 
 pub(crate) fn python_runner(arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
-    let status = python_command(arguments, variables).status().context("cannot start python3")?;
-    ensure!(status.success(), "tests/run.py {} failed", arguments.join(" "));
-    Ok(())
-}
-
-fn python_command(arguments: &[&str], variables: &[(&str, &str)]) -> Command {
     println!("$ python3 tests/run.py {}", arguments.join(" "));
-    let mut command = Command::new("python3");
-    command.arg("tests/run.py").args(arguments).envs(variables.iter().copied()).current_dir(root());
-    command
+    let status = Command::new("python3").arg("tests/run.py").args(arguments).envs(variables.iter().copied()).current_dir(root()).status();
+    ensure!(status.context("cannot start python3")?.success(), "tests/run.py {} failed", arguments.join(" "));
+    Ok(())
 }
 
 #[cfg(test)]
