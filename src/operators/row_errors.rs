@@ -3,6 +3,7 @@
 use super::OpContext;
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::{Schema, SchemaRef};
+use arrow::util::display::{ArrayFormatter, FormatOptions};
 use eddyline_expr::RowError;
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
@@ -61,13 +62,16 @@ pub fn nullable(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new(schema.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()))
 }
 
-/// Arrow's JSON writer cannot format an infinite date or timestamp.
-fn with_infinite_times_as_text(row: &RecordBatch) -> Option<RecordBatch> {
+/// Arrow's JSON writer cannot format a date or timestamp that is infinite, or later than chrono's last year.
+fn with_extreme_times_as_text(row: &RecordBatch) -> Option<RecordBatch> {
+    let options = FormatOptions::default();
+    let is_extreme =
+        |column: &ArrayRef| ArrayFormatter::try_new(column, &options).is_ok_and(|times| times.value(0).try_to_string().is_err());
     let shown = |column: &ArrayRef| -> ArrayRef {
-        let text = (column.data_type().is_temporal() && column.is_valid(0)).then(|| TextColumn::new(column.as_ref()).text(0));
-        match text.filter(|text| text.ends_with("infinity")) {
-            Some(text) => Arc::new(StringArray::from(vec![text])),
-            None => column.clone(),
+        if column.data_type().is_temporal() && is_extreme(column) {
+            Arc::new(StringArray::from(vec![TextColumn::new(column.as_ref()).text(0)]))
+        } else {
+            column.clone()
         }
     };
     if row.num_columns() == 0 {
@@ -82,7 +86,7 @@ pub fn row_json(batch: &RecordBatch, row: usize) -> Option<String> {
     let mut bytes = Vec::new();
     let options = arrow::json::writer::WriterBuilder::new().with_explicit_nulls(true);
     let mut writer = options.build::<_, arrow::json::writer::LineDelimited>(&mut bytes);
-    writer.write(&with_infinite_times_as_text(&batch.slice(row, 1))?).ok()?;
+    writer.write(&with_extreme_times_as_text(&batch.slice(row, 1))?).ok()?;
     writer.finish().ok()?;
     drop(writer);
     Some(String::from_utf8(bytes).ok()?.trim_end().to_owned())

@@ -252,14 +252,7 @@ fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> 
             }
             a.checked_sub(b).ok_or_else(|| ArrowError::ArithmeticOverflow("date".into()))
         })?)),
-        (T::Timestamp(..), T::Interval(_)) if has_infinite(left) => {
-            let moved = |t, i| time::move_moment(t, i, op == Arithmetic::Add);
-            let moments = zip::<TimestampMicrosecondType, IntervalMonthDayNanoType, TimestampMicrosecondType>(left, right, moved)?;
-            Ok(Arc::new(moments.with_data_type(result.clone())))
-        }
-        (T::Timestamp(..), T::Interval(_)) => {
-            shifted(op, left, right).map_or_else(|| vectorised(op, left, right).and_then(refuse_early_timestamps), Ok)
-        }
+        (T::Timestamp(..), T::Interval(_)) => shifted(op, left, right).map_or_else(|| moved_by_calendar(op, left, right), Ok),
         (T::Timestamp(..), T::Timestamp(..)) => {
             Ok(Arc::new(zip::<TimestampMicrosecondType, TimestampMicrosecondType, IntervalMonthDayNanoType>(left, right, time::between)?))
         }
@@ -302,19 +295,17 @@ fn shifted(op: Arithmetic, moments: &Operand, by: &Operand) -> Option<ArrayRef> 
     (largest < SAFE_MICROS).then(|| Arc::new(moved()) as ArrayRef)
 }
 
-/// Arrow's calendar begins long before PostgreSQL's.
-fn refuse_early_timestamps(moments: ArrayRef) -> Result<ArrayRef, ArrowError> {
+/// Timestamps moved by any interval. Arrow's kernel has no infinities, and its calendar begins and ends before PostgreSQL's.
+fn moved_by_calendar(op: Arithmetic, moments: &Operand, by: &Operand) -> Result<ArrayRef, ArrowError> {
     let first = i64::from(*time::DAYS.start()) * 86_400_000_000;
-    if moments.as_primitive_opt::<TimestampMicrosecondType>().and_then(arrow::compute::min).is_some_and(|earliest| earliest < first) {
-        return Err(ArrowError::ExternalError(Box::new(Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range"))));
-    }
-    Ok(moments)
-}
-
-/// Whether any value is infinite, which Arrow's kernels do not support.
-fn has_infinite(moments: &Operand) -> bool {
-    let moments = moments.array.as_primitive::<TimestampMicrosecondType>();
-    moments.values().iter().any(|t| matches!(*t, i64::MIN | i64::MAX))
+    let moved = |moment, by| match time::move_moment(moment, by, op == Arithmetic::Add)? {
+        moved if moved < first && moment != i64::MIN => {
+            Err(ArrowError::ExternalError(Box::new(Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range"))))
+        }
+        moved => Ok(moved),
+    };
+    let moved = zip::<TimestampMicrosecondType, IntervalMonthDayNanoType, TimestampMicrosecondType>(moments, by, moved)?;
+    Ok(Arc::new(moved.with_data_type(moments.array.data_type().clone())))
 }
 
 fn vectorised(op: Arithmetic, left: &Operand, right: &Operand) -> Result<ArrayRef, ArrowError> {
