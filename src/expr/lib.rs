@@ -38,6 +38,7 @@ pub mod ordering;
 pub mod pg_types;
 pub mod processing_time;
 mod range_frames;
+pub mod range_keys;
 pub mod registry;
 pub mod rounding;
 pub mod rules;

@@ -3,6 +3,7 @@
 use crate::encode::{column_name, decode, positional_schema};
 use crate::errors::from_datafusion;
 use crate::range_frames::RangeFrame;
+use crate::range_keys::PartitionCall;
 use crate::running::{CumulativeWindow, running};
 use crate::walk::WalkTree;
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, new_empty_array};
@@ -10,19 +11,14 @@ use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::Column;
 use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::expr::NullTreatment;
-use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{Expr, WindowFrameBound, WindowFrameUnits};
-use datafusion::physical_expr::window::WindowExpr;
-use datafusion::physical_planner::create_window_expr;
 use eddyline_types::{Error, Result};
-use std::sync::Arc;
 
 /// A call of a window function, ready to run.
 #[derive(Clone, Debug)]
 pub struct CompiledWindow {
-    expr: Arc<dyn WindowExpr>,
+    expr: PartitionCall,
     data_type: DataType,
     columns: Vec<usize>,
     schema: SchemaRef,
@@ -77,15 +73,14 @@ impl CompiledWindow {
         if let Expr::WindowFunction(call) = &mut logical {
             crate::window_limit::limit_results(&mut call.fun);
         }
-        let expr =
-            create_window_expr(&logical, &schema, &ExecutionProps::new(), &PhysicalPlanningContext::default()).map_err(from_datafusion)?;
-        let data_type = expr.field().map_err(from_datafusion)?.data_type().clone();
+        let expr = PartitionCall::new(&logical, &schema).map_err(from_datafusion)?;
+        let data_type = expr.written.field().map_err(from_datafusion)?.data_type().clone();
         let running = running(&logical, schema.as_arrow(), &data_type);
         let session = crate::time_frames::session_of(&logical).and_then(|(time, gap)| {
             let narrow = schema.index_of_column(time.try_as_col()?).ok()?;
             Some((columns[narrow], gap))
         });
-        let range = RangeFrame::of(&logical, expr.as_ref());
+        let range = RangeFrame::of(&logical, expr.written.as_ref());
         Ok(CompiledWindow { expr, data_type, columns, schema: schema.inner().clone(), reach, range, running, session })
     }
 

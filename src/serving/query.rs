@@ -26,6 +26,7 @@ use eddyline_env::clock::StatementTime;
 use eddyline_env::spawn;
 use eddyline_expr::bound::{BoundQuery, RelationSource, StepSource};
 use eddyline_expr::guard::guard_plan;
+use eddyline_expr::range_keys::with_range_keys;
 use eddyline_expr::rules;
 use eddyline_expr::walk::{WalkPlan, WalkTree};
 use eddyline_types::{Error, Result, SqlState};
@@ -206,7 +207,7 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
             (Ok(plan), Some(statistics)) => crate::cost::optimize(plan, &state, &statistics).await,
             (plan, _) => plan,
         };
-        let plan = match plan.and_then(guard_plan).and_then(physical::recursion::with_shared_work_tables) {
+        let plan = match plan.and_then(guard_plan).and_then(with_range_keys).and_then(physical::recursion::with_shared_work_tables) {
             Ok(plan) => plan,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };

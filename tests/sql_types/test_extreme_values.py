@@ -6,7 +6,7 @@ import struct
 import pytest
 
 from harness import Server
-from sql_types.oracle import agree
+from sql_types.oracle import agree, views_agree
 
 MAX = 2**63 - 1
 FILES = "connector = 'file', path = '{}/*.json'"
@@ -23,9 +23,11 @@ def test_functions(postgres, server):
         SELECT '1e{-MAX - 1}'::jsonb
         SELECT split_part('a', '', (-2147483648)::int)
         SELECT abs(-0.1::real), @ 0.1::real, pg_typeof(abs(1::real))::text
-        SELECT asinh(1e308::float8), asinh(-1e308::float8), acosh(1e308::float8), asinh('-inf'::float8), acosh('inf'::float8)
+        SELECT asinh(1e308::float8), asinh(-1e308::float8), acosh(1e308::float8), asinh('-inf'::float8), acosh('inf')
         SELECT to_date('2020', 'IYYY'), to_date('2021 10:30', 'IYYY HH24:MI')
         SELECT '100000 days'::interval / 1.5, '7 months 3 days 1 second'::interval / 49
+        SELECT timestamptz '290000-01-31' + interval '1 month', timestamp '290000-01-31' - interval '1 day'
+        SELECT t - interval '7000 years' FROM (VALUES (timestamp '2020-01-01'), ('infinity')) v (t)
         SELECT timezone('America/New_York', '262143-01-15'::timestamptz), timezone('Asia/Tokyo', '290000-01-15'::timestamp)""",
     )
     # The time of our intervals ends at 292 years, and this rounds past it.
@@ -70,3 +72,51 @@ def test_options(server, folder):
     server.expect("SELECT delivered FROM eddy_catalog.sinks", [("1",)])
     assert server.refusal(f"SELECT * FROM t FOR SYSTEM_TIME AS OF {-MAX // 1000 - 1}")[0] == "22023"
     assert "at most" in server.refusal("CREATE SOURCE g (id INT) WITH (connector = 'datagen', datagen.split.num = '2147483647')")[1]
+
+
+FRAMES = [
+    "{0} PRECEDING AND {0} FOLLOWING",
+    "{0} PRECEDING AND CURRENT ROW",
+    "UNBOUNDED PRECEDING AND {0} PRECEDING",
+    "{0} PRECEDING AND {0} PRECEDING",
+    "{0} FOLLOWING AND UNBOUNDED FOLLOWING",
+]
+DATES = ["-infinity", "-infinity", "1950-01-01", "2020-01-01", "2020-01-02", "infinity", "infinity"]
+
+
+@pytest.mark.cluster_sample
+@pytest.mark.parametrize(
+    ("kind", "offset", "keys"),
+    [
+        ("timestamp", "interval '100 years'", DATES),
+        ("timestamptz", "interval '1 day'", [*DATES, "294246-01-01", "294246-01-02"]),
+        ("date", "interval '24 hours'", DATES),
+        ("bigint", "2", [-MAX - 1, -MAX, 0, 2, MAX - 1, MAX]),
+        ("float8", "1", ["-inf", "-inf", 0, 1, "inf", "inf", "nan"]),
+        ("float8", "'inf'", ["-inf", "-inf", 0, 1, "inf", "inf", "nan"]),
+        ("numeric", "'inf'", ["-inf", "-inf", 0, 1, "inf", "inf", "nan"]),
+    ],
+)
+def test_range_frames_at_the_ends_of_a_type(postgres, server, kind, offset, keys):
+    rows = ", ".join(f"({at}, '{key}')" for at, key in enumerate(keys, 1))
+    agree(postgres, server, [f"CREATE TABLE t (id INT PRIMARY KEY, k {kind})", f"INSERT INTO t VALUES {rows}, (20, NULL)"])
+    # DataFusion finds the frames of these. We find those of bit_or, and refuse a bound outside the key's type.
+    calls = "count(*) OVER w, (first_value(k) OVER w)::text, rank() OVER w" + ", bit_or(1 << id) OVER w" * (kind != "bigint")
+    windows = [f"ORDER BY k {order} RANGE BETWEEN {frame.format(offset)}" for frame in FRAMES for order in ("ASC", "DESC")]
+    queries = [f"SELECT id, {calls} FROM t WINDOW w AS ({window})" for window in windows]
+    views_agree(postgres, server, queries, [f"INSERT INTO t VALUES (21, '{keys[0]}'), (22, '{keys[-1]}')", "DELETE FROM t WHERE id IN (2, 4)"])
+    agree(postgres, server, [f"SELECT id, {calls} FROM t WHERE id IN (1, 3, 6, 20, 21, 22) WINDOW w AS ({window})" for window in windows])
+    agree(postgres, server, [f"SELECT n, count(*) FROM (SELECT count(*) OVER ({window}) n FROM t) s GROUP BY n" for window in windows])
+
+
+def test_range_offsets_that_are_refused(postgres, server):
+    agree(postgres, server, ["SELECT count(*) OVER (ORDER BY 1.5::float8 RANGE 'NaN' PRECEDING)"])
+    late = "SELECT count(*) OVER (ORDER BY k RANGE interval '1 month' PRECEDING) FROM (VALUES (timestamp '280000-01-01')) t (k)"
+    assert server.refusal(late)[0] == "22008"
+
+
+@pytest.mark.parametrize("time", ["infinity", "290000-01-01 00:00:00"])
+def test_an_error_record_shows_an_extreme_time(server, time):
+    server.run("CREATE TABLE t (n INT PRIMARY KEY, k TIMESTAMP)", "CREATE MATERIALIZED VIEW v AS SELECT k, 1 / n FROM t")
+    server.run(f"INSERT INTO t VALUES (0, '{time}')")
+    server.expect(server.errors("v", "row::jsonb ->> 'k'"), [(time,)])

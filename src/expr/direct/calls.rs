@@ -1,5 +1,6 @@
 //! Aggregate and window calls over one batch. They use the query engine's accumulators, so both give the same values.
 
+use crate::range_keys::PartitionCall;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt32Array, new_empty_array};
 use arrow::compute::{SortColumn, concat, lexsort_to_indices, take, take_arrays, take_record_batch};
 use arrow::datatypes::{Field, Schema, SchemaRef};
@@ -9,7 +10,6 @@ use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{EmitTo, Expr};
 use datafusion::physical_expr::aggregate::{AggregateFunctionExpr, LoweredAggregate, LoweredAggregateBuilder};
-use datafusion::physical_expr::window::WindowExpr;
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
 use datafusion::physical_plan::aggregates::group_values::new_group_values;
 use datafusion::physical_plan::aggregates::order::GroupOrdering;
@@ -103,7 +103,7 @@ impl DirectAggregate {
 /// A window function call.
 #[derive(Debug)]
 pub struct DirectWindow {
-    function: Arc<dyn WindowExpr>,
+    call: PartitionCall,
     /// The partition keys, then those of ORDER BY.
     order: Vec<PhysicalSortExpr>,
     input: SchemaRef,
@@ -113,12 +113,12 @@ pub struct DirectWindow {
 
 impl DirectWindow {
     pub fn new(call: &Expr, input: &DFSchema) -> Result<Self> {
-        let function =
-            datafusion::physical_planner::create_window_expr(call, input, &ExecutionProps::new(), &PhysicalPlanningContext::default())?;
+        let call = PartitionCall::new(call, input)?;
+        let function = &call.written;
         let order = function.partition_by().iter().cloned().map(PhysicalSortExpr::new_default).chain(function.order_by().iter().cloned());
         let result = function.field()?.data_type().clone();
         let collects = !result.is_primitive() && result != eddyline_types::sql_types::NUMERIC;
-        Ok(DirectWindow { order: order.collect(), input: input.inner().clone(), function, collects })
+        Ok(DirectWindow { order: order.collect(), input: input.inner().clone(), call, collects })
     }
 
     /// One value for each row, and the positions of the rows in the window's order.
@@ -126,13 +126,13 @@ impl DirectWindow {
         let rows = batch(&self.input, columns, count)?;
         let order = sorted(&self.order, &rows)?;
         if count == 0 {
-            return Ok((new_empty_array(self.function.field()?.data_type()), order));
+            return Ok((new_empty_array(self.call.written.field()?.data_type()), order));
         }
         let rows = if self.order.is_empty() || columns.is_empty() { rows } else { take_record_batch(&rows, &order)? };
-        let keys = self.order[..self.function.partition_by().len()].iter().map(|key| key.evaluate_to_sort_column(&rows));
+        let keys = self.order[..self.call.written.partition_by().len()].iter().map(|key| key.evaluate_to_sort_column(&rows));
         let partitions = evaluate_partition_ranges(count, &keys.collect::<Result<Vec<_>>>()?)?;
         let values =
-            partitions.iter().map(|range| self.function.evaluate(&rows.slice(range.start, range.len()))).collect::<Result<Vec<_>>>()?;
+            partitions.iter().map(|range| self.call.evaluate(&rows.slice(range.start, range.len()))).collect::<Result<Vec<_>>>()?;
         let mut places = vec![0; count];
         order.values().iter().zip(0u32..).for_each(|(row, place)| places[*row as usize] = place);
         Ok((take(&concat(&values.iter().map(AsRef::as_ref).collect::<Vec<_>>())?, &UInt32Array::from(places), None)?, order))

@@ -94,7 +94,7 @@ impl BoundWindow {
         let literal = |offset: &TypedExpr| match offset.integer() {
             Some(count) if count >= 1 << 48 => None,
             Some(count) if units != WindowFrameUnits::Range => Some(ScalarValue::from(count.unsigned_abs())),
-            _ => offset.expr.as_literal().cloned(),
+            _ => offset.expr.as_literal().filter(|value| **value != ScalarValue::from(f64::INFINITY)).cloned(),
         };
         let bound = |bound: &FrameBound, unbounded: fn(ScalarValue) -> WindowFrameBound| match bound {
             FrameBound::Unbounded => Some(unbounded(ScalarValue::UInt64(None))),
@@ -243,7 +243,16 @@ impl QueryBinder<'_> {
         if constant_folded(self.operator("<", offset.clone(), TypedExpr::untyped(Some("0")))?)?.expr == lit(true) {
             return Err(Error::user(SqlState("22013"), "frame offset must not be negative"));
         }
+        if self.is_special_number(&offset, "NaN")? {
+            return Err(Error::user(SqlState("22013"), "frame offset must not be NaN"));
+        }
         Ok(offset)
+    }
+
+    /// Whether an offset is the constant `NaN` or `Infinity`.
+    pub(super) fn is_special_number(&mut self, offset: &TypedExpr, name: &str) -> Result<bool> {
+        Ok((offset.ty.is_floating() || offset.ty.is_sql_numeric())
+            && constant_folded(self.operator("=", offset.clone(), TypedExpr::untyped(Some(name)))?)?.expr == lit(true))
     }
 }
 

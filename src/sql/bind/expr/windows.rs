@@ -4,7 +4,7 @@ use super::aggregates::AggregateInput;
 use super::calls::{CallSyntax, not_an_aggregate, types_of};
 use super::coercion::folded;
 use super::frames::{BoundWindow, FrameBound};
-use super::{TypedExpr, equality_key, null};
+use super::{TypedExpr, equality_key, null, when};
 use crate::bind::query::scope::CallKind;
 use crate::bind::query::{QueryBinder, RowOrder, plans, refuse};
 use arrow::compute::SortOptions;
@@ -112,7 +112,7 @@ impl QueryBinder<'_> {
                 result: null(&ty)?,
                 function: &name,
                 units: &window.units.to_string().to_lowercase(),
-                bounds: [self.frame_bound(&window.bounds[0], window)?, self.frame_bound(&window.bounds[1], window)?],
+                bounds: [self.frame_bound(window, false)?, self.frame_bound(window, true)?],
                 exclude: &window.exclude,
                 key,
                 order,
@@ -139,19 +139,24 @@ impl QueryBinder<'_> {
         })
     }
 
-    fn frame_bound(&mut self, bound: &FrameBound, window: &BoundWindow) -> Result<(&'static str, Expr)> {
-        let (kind, offset) = match bound {
+    fn frame_bound(&mut self, window: &BoundWindow, is_end: bool) -> Result<(&'static str, Expr)> {
+        let (kind, offset) = match &window.bounds[usize::from(is_end)] {
             FrameBound::Unbounded => return Ok(("unbounded", lit(0i64))),
             FrameBound::Current => return Ok(("current", lit(0i64))),
             FrameBound::Preceding(offset) => ("preceding", offset.clone()),
             FrameBound::Following(offset) => ("following", offset.clone()),
         };
-        match window.order.first().filter(|_| window.has_range_offset()) {
-            Some((key, value)) => {
-                Ok((kind, equality_key(self.operator(if key.asc == (kind == "following") { "+" } else { "-" }, value.clone(), offset)?)))
-            }
-            None => Ok((kind, offset.expr)),
+        let Some((key, value)) = window.order.first().filter(|_| window.has_range_offset()) else { return Ok((kind, offset.expr)) };
+        let adds = key.asc == (kind == "following");
+        let mut bound = self.operator(if adds { "+" } else { "-" }, value.clone(), offset.clone())?;
+        if self.is_special_number(&offset, "Infinity")? {
+            // Where two infinities would give NaN, PostgreSQL lets the bound admit every number.
+            let infinity = |is_positive: bool| TypedExpr::untyped(Some(if is_positive { "Infinity" } else { "-Infinity" }));
+            let cancels = self.operator("=", value.clone(), infinity(!adds))?.expr;
+            let edge = self.convert(infinity(key.asc == is_end), &bound.ty)?.expr;
+            bound.expr = when(cancels, edge, Some(bound.expr));
         }
+        Ok((kind, equality_key(bound)))
     }
 
     /// Computes the window calls of the innermost query, with one plan node for each partition and order.
