@@ -156,6 +156,7 @@ def test_a_late_request_does_not_overwrite_newer_values(server, broker, folder):
     server.expect("SELECT last_error IS NOT NULL FROM eddy_catalog.sinks", [("t",)], 60)
     proxy.bytes_per_second = 1e9
     server.run("UPDATE t SET v = 'last'")
+    until(lambda: len(proxy.busy), 0, seconds=60)
     until(lambda: [json.loads(value)["v"][:5] for _, value in broker.read(topic)], ["first", "xxxxx", "last"], seconds=40)
 
 

@@ -78,6 +78,8 @@ class SaslProxy(socketserver.ThreadingTCPServer):
         self.broker, self.port, self.expiry_of = broker, self.server_address[1], expiry_of
         self.password, self.is_down, self.extensions, self.requests = PASSWORD, False, {}, set()
         self.bytes_per_second = math.inf
+        # The connections with a request that the broker has not answered yet.
+        self.busy = set()
         self.certificates = Certificates(folder)
         self.context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self.certificates.authority)
         self.context.load_cert_chain(self.certificates.bundle("server"))
@@ -115,10 +117,13 @@ class SaslConnection(socketserver.BaseRequestHandler):
             is_logged_in = not proxy.is_down and log_in(client, upstream, self.exchange_for)
             while is_logged_in and (request := frame(client)) and time.time() < self.expiry and proxy.password == self.password and not proxy.is_down:
                 proxy.requests.add(request[:2] + request[8:200])
+                proxy.busy.add(self)
                 time.sleep(len(request) / proxy.bytes_per_second)
                 send(upstream, request)
+                answer = frame(upstream)
+                proxy.busy.discard(self)
                 # Clients must not learn the broker's own address.
-                send(client, frame(upstream).replace(its, own))
+                send(client, answer.replace(its, own))
 
 
 def send(stream, message):
