@@ -314,6 +314,9 @@ mod tests {
                 assert!(shown(call("digest", vec![argument, lit(name)])).starts_with(start), "digest({of}, {name})");
             }
         }
+        for (name, start) in [("blake2b", "ba80a53f"), ("blake2s", "508c5e8c"), ("blake3", "6437b3ac")] {
+            assert!(shown(call("digest", vec![col("s"), lit(name)])).starts_with(start), "{name}");
+        }
     }
 
     #[test]

@@ -38,6 +38,10 @@ fn digest(data: &[u8], key: Option<&[u8]>, algorithm: &str) -> Result<Vec<u8>> {
         "sha256" => with!(Sha256),
         "sha384" => with!(Sha384),
         "sha512" => with!(Sha512),
+        // Not in pgcrypto, but release 7d7718c has them.
+        "blake2b" if key.is_none() => blake2::Blake2b512::digest(data).to_vec(),
+        "blake2s" if key.is_none() => blake2::Blake2s256::digest(data).to_vec(),
+        "blake3" if key.is_none() => blake3::hash(data).as_bytes().to_vec(),
         _ => {
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("unknown hash algorithm \"{algorithm}\""))
                 .with_hint("Use md5, sha1, sha224, sha256, sha384 or sha512."));
