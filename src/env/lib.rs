@@ -7,6 +7,7 @@ pub mod clock;
 pub mod failpoint;
 mod job_series;
 pub mod metrics;
+pub mod panics;
 pub mod random;
 pub mod simulation;
 pub mod spawn;

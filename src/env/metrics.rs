@@ -109,12 +109,7 @@ pub fn install() {
     RECORDER.get_or_init(|| {
         let recorder = Arc::new(JobRecorder::new(new_exporter()));
         metrics::set_global_recorder(recorder.clone()).expect("only this function installs a recorder");
-        metrics::counter!("eddyline_panics_total").increment(0);
-        let previous_hook = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            metrics::counter!("eddyline_panics_total").increment(1);
-            previous_hook(panic);
-        }));
+        crate::panics::install_hook();
         recorder
     });
 }

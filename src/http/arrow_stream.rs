@@ -5,7 +5,6 @@ use arrow::compute::concat_batches;
 use arrow::error::ArrowError;
 use arrow_ipc::reader::StreamReader;
 use arrow_ipc::{Buffer, root_as_message};
-use std::panic::catch_unwind;
 
 /// Maximum decompressed size of a stream's buffers.
 const MAX_DECODED_BYTES: u64 = 1 << 30;
@@ -16,7 +15,7 @@ const MAX_ZERO_WIDTH_ROWS: u64 = 1 << 16;
 pub(crate) fn read(body: &[u8]) -> Result<RecordBatch, ArrowError> {
     check(body)?;
     // Where lengths and offsets of buffers do not fit together, the library panics.
-    catch_unwind(|| decode(body)).unwrap_or_else(|_| Err(invalid_stream("a buffer is too short for its rows")))
+    eddyline_env::panics::decode(|| decode(body)).unwrap_or_else(|| Err(invalid_stream("a buffer is too short for its rows")))
 }
 
 fn decode(body: &[u8]) -> Result<RecordBatch, ArrowError> {

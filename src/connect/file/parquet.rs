@@ -9,6 +9,7 @@ use crate::{Offsets, SourceBatch, decode_error, error_at};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
 use bytes::Bytes;
+use eddyline_env::panics;
 use eddyline_env::spawn;
 use eddyline_formats::convert::FieldMapping;
 use eddyline_formats::convert::from_arrow::{ArrayOrigin, BatchConverter};
@@ -27,7 +28,6 @@ use parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStream, Pa
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use std::ops::Range;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 /// Rows decoded at a time; batches are slices of them.
@@ -71,8 +71,8 @@ impl AsyncFileReader for ObjectReader {
 
 impl ObjectReader {
     async fn footer(&mut self) -> Result<(ArrowReaderMetadata, Schema)> {
-        let footer = AssertUnwindSafe(async { reader_metadata(&*self.get_metadata(None).await?) }).catch_unwind().await;
-        footer.map_err(|_| unreadable("its footer is damaged"))?.map_err(unreadable)
+        let footer = panics::decode_async(async { reader_metadata(&*self.get_metadata(None).await?) }).await;
+        footer.ok_or_else(|| unreadable("its footer is damaged"))?.map_err(unreadable)
     }
 
     /// See [`super::thrift`].
@@ -172,7 +172,7 @@ impl ParquetFile {
     async fn read(&mut self, max_rows: usize) -> Result<RecordBatch> {
         if self.rest.is_none() {
             // The library panics on some damaged pages.
-            let next = AssertUnwindSafe(self.stream.next()).catch_unwind().await.map_err(|_| unreadable("a page is damaged"))?;
+            let next = panics::decode_async(self.stream.next()).await.ok_or_else(|| unreadable("a page is damaged"))?;
             self.rest = next.transpose().map_err(unreadable)?;
         }
         let Some(batch) = self.rest.take() else {
