@@ -475,8 +475,9 @@ impl Format for Toml {
 
 fn one_line(error: &figment::Error) -> String {
     let first = error.clone().into_iter().next().map(|mut first| {
-        if let (Some(key), figment::error::Kind::InvalidType(..)) = (first.path.last(), &first.kind)
-            && SECRET_SETTINGS.contains(&key.as_str())
+        // figment shows a TOML date as a map.
+        if let (Some(key), figment::error::Kind::InvalidType(found, wanted)) = (first.path.last(), &first.kind)
+            && (SECRET_SETTINGS.contains(&key.as_str()) || (*found == figment::error::Actual::Map && wanted == "a string"))
         {
             first.kind = figment::error::Kind::Message("expected a quoted string".into());
         }
@@ -485,7 +486,8 @@ fn one_line(error: &figment::Error) -> String {
     let text = first.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
     let text = text.replace('\n', " ");
     // A misspelt variable or key: say which, not which struct.
-    text.replace(", expected one of", "; the settings are").replace("unknown field: found", "unknown setting")
+    let text = text.replace(", expected one of", "; the settings are").replace("unknown field: found", "unknown setting");
+    text.replace("for key \"default.", "for key \"")
 }
 
 #[cfg(test)]

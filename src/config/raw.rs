@@ -57,7 +57,7 @@ pub(super) struct RawSettings {
 
 /// A number, or a text that holds one: files may write either.
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "expected a whole number that is not negative")]
 enum Number {
     Plain(u64),
     Text(String),

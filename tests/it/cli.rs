@@ -48,6 +48,19 @@ fn an_error_in_the_settings_file_shows_no_secret() {
     }
 }
 
+#[test]
+fn an_error_in_the_settings_file_says_what_is_expected() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    for (line, expected) in [
+        ("parallelism = -1", "a whole number that is not negative for key \"parallelism\""),
+        ("restore = 2026-03-01T12:00:00Z", "a quoted string for key \"restore\""),
+    ] {
+        std::fs::write(&file, line).expect("written");
+        let text = refused(&["config", "--config", &file.path().display().to_string()]);
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
 #[tokio::test]
 async fn a_server_starts_with_the_variables_of_a_kubernetes_pod() {
     let dir = tempfile::tempdir().expect("a directory");
