@@ -112,6 +112,7 @@ fn from_text(message: &str) -> Option<Error> {
         ("LIMIT must be >= 0", "2201W", "LIMIT must not be negative"),
         ("OFFSET must be >=0", "2201X", "OFFSET must not be negative"),
         ("Invalid window frame: start bound", "42P20", "a window frame cannot end before it starts"),
+        ("Compiled regex exceeds size limit", "54000", "the pattern is too long"),
         ("Percentile value must be between", "22003", "percentile value is not between 0 and 1"),
     ] {
         if message.contains(words) {
