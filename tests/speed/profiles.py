@@ -1,4 +1,4 @@
-"""CPU time of the `dist` profile beside `release`. Usage: tests/run.py --binary target/release/eddyline --module speed.profiles compare."""
+"""CPU time of two builds. Usage: tests/run.py --binary target/release/eddyline --module speed.profiles WORKLOAD."""
 
 import json
 import os
@@ -9,12 +9,14 @@ from pathlib import Path
 from unittest import mock
 
 from harness import Server, cpu_seconds, server_scope
+from reads import analytics
 from speed.commits import pipeline
 from speed.driver import main, new_folder, print_header, print_row
 from speed.measure import settle
 
 PAIRS = 5
 NEXMARK = ("q1", "q4", "q9", "q21")
+MORE_NEXMARK = ("q3", "q5", "q7", "q8", "q15", "q19", "q22")
 # Each statement, and how often a run repeats it.
 STATEMENTS = {
     "SELECT by key": ("SELECT v FROM big WHERE id = 7", 2000),
@@ -45,15 +47,17 @@ def loaded_server(binary):
     return server
 
 
-def print_ratios(name, measure, dist, release):
+def print_ratios(name, measure, tested, baseline, pairs=PAIRS):
     ratios = []
-    for pair in range(PAIRS):
-        cpu = {side: measure(side) for side in ((dist, release) if pair % 2 else (release, dist))}
-        ratios.append(cpu[dist] / cpu[release])
+    for pair in range(pairs):
+        cpu = {side: measure(side) for side in ((tested, baseline) if pair % 2 else (baseline, tested))}
+        ratios.append(cpu[tested] / cpu[baseline])
     print_row(name, f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}")
+    return statistics.median(ratios)
 
 
 def compare():
+    """The `dist` profile beside `release`."""
     release = Path(os.environ["TESTED_PROGRAM"])
     dist = release.parents[1] / "dist" / release.name
     if not dist.exists():
@@ -68,5 +72,20 @@ def compare():
         print_ratios(f"Nexmark {query}", partial(nexmark_cpu, query), dist, release)
 
 
+def previous(pairs=7):
+    """The tested binary beside the release build that TESTED_PREVIOUS_PROGRAM names."""
+    binaries = Path(os.environ["TESTED_PROGRAM"]), Path(os.environ["TESTED_PREVIOUS_PROGRAM"])
+    print_header("Workload", "CPU time, tested / previous", "Range")
+    with server_scope():
+        servers = [loaded_server(binary) for binary in binaries]
+        for name, (statement, count) in STATEMENTS.items():
+            print_ratios(name, partial(statement_cpu, statement, count * (1 if count < 10 else 5)), *servers, pairs)
+        for server in servers:
+            analytics.load(server, 0.2)
+        print_ratios("TPC-H at scale 0.2", partial(statement_cpu, ";".join(analytics.QUERIES.values()), 1), *servers, pairs)
+    ratios = [print_ratios(f"Nexmark {query}", partial(nexmark_cpu, query), *binaries, pairs) for query in NEXMARK + MORE_NEXMARK]
+    print_row("Nexmark, geometric mean", f"{statistics.geometric_mean(ratios):.3f}", "")
+
+
 if __name__ == "__main__":
-    main(__doc__, compare)
+    main(__doc__, compare, previous)
