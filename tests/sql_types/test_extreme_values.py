@@ -32,6 +32,10 @@ def test_functions(postgres, server):
     )
     # The time of our intervals ends at 292 years, and this rounds past it.
     assert server.refusal("SELECT '2562047:47:16.854775'::interval::interval(0)")[0] == "22008"
+
+
+@pytest.mark.full
+def test_a_like_pattern_that_is_too_long(server):
     assert server.refusal("SELECT 'abc' LIKE repeat('%a', 20000)")[0] == "54000"
 
 
