@@ -1,7 +1,10 @@
 //! Sends a fuzz input to a running server, through one of its network interfaces.
 //!
 //! Used by the fuzzer (`main.rs`) and by the test that repeats what it has found (`tests/it/fuzz.rs`).
-#![allow(clippy::disallowed_methods, reason = "it stands outside the server and keeps its own time")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "it stands outside the server and keeps its own time"
+)]
 
 use std::io::{Error, ErrorKind, Read, Result, Write};
 use std::net::TcpStream;
@@ -57,7 +60,11 @@ pub fn feed(door: FuzzTarget, input: &[u8], pg: &str, http: &str) -> Result<()> 
     match door {
         FuzzTarget::Startup => exchange(connect(pg)?, input),
         FuzzTarget::Wire => {
-            let messages: Vec<u8> = input.split(|b| *b == 0x1f).filter_map(|m| Some(message(*m.first()?, &m[1..]))).flatten().collect();
+            let messages: Vec<u8> = input
+                .split(|b| *b == 0x1f)
+                .filter_map(|m| Some(message(*m.first()?, &m[1..])))
+                .flatten()
+                .collect();
             session(pg, &messages)
         }
         FuzzTarget::Sql => session(pg, &message(b'Q', &[input, b"\0"].concat())),
@@ -65,7 +72,10 @@ pub fn feed(door: FuzzTarget, input: &[u8], pg: &str, http: &str) -> Result<()> 
             let (format, rows) = input.split_first().unwrap_or((&0, b""));
             let format = ["text", "csv", "binary"][usize::from(format % 3)];
             let copy = format!("COPY f.t FROM STDIN WITH (FORMAT {format})\0");
-            session(pg, &[message(b'Q', copy.as_bytes()), message(b'd', rows), message(b'c', b"")].concat())
+            session(
+                pg,
+                &[message(b'Q', copy.as_bytes()), message(b'd', rows), message(b'c', b"")].concat(),
+            )
         }
         FuzzTarget::Rest => {
             let end = input.iter().position(|b| *b == b'\n').unwrap_or(input.len());
@@ -78,7 +88,13 @@ pub fn feed(door: FuzzTarget, input: &[u8], pg: &str, http: &str) -> Result<()> 
             };
             request(http, method, path, "application/json", body)
         }
-        FuzzTarget::Arrow => request(http, "POST", b"/v1/tables/f.t/rows", "application/vnd.apache.arrow.stream", input),
+        FuzzTarget::Arrow => request(
+            http,
+            "POST",
+            b"/v1/tables/f.t/rows",
+            "application/vnd.apache.arrow.stream",
+            input,
+        ),
     }
 }
 
@@ -96,10 +112,21 @@ fn message(kind: u8, body: &[u8]) -> Vec<u8> {
 
 /// Logs in, sends messages and leaves.
 fn session(pg: &str, messages: &[u8]) -> Result<()> {
-    let parameters = format!("user\0{USER}\0database\0dev\0options\0-c statement_timeout=1000 -c search_path=f\0\0");
-    let hello = [&(parameters.len() as u32 + 8).to_be_bytes()[..], &(3u32 << 16).to_be_bytes(), parameters.as_bytes()].concat();
+    let parameters = format!(
+        "user\0{USER}\0database\0dev\0options\0-c statement_timeout=1000 -c search_path=f\0\0"
+    );
+    let hello = [
+        &(parameters.len() as u32 + 8).to_be_bytes()[..],
+        &(3u32 << 16).to_be_bytes(),
+        parameters.as_bytes(),
+    ]
+    .concat();
     // A COPY that was not ended would wait for more: the last message ends it, too.
-    exchange(connect(pg)?, &[&hello, messages, &message(b'f', b"\0"), &message(b'S', b""), &message(b'X', b"")].concat())
+    exchange(
+        connect(pg)?,
+        &[&hello, messages, &message(b'f', b"\0"), &message(b'S', b""), &message(b'X', b"")]
+            .concat(),
+    )
 }
 
 fn request(http: &str, method: &str, path: &[u8], kind: &str, body: &[u8]) -> Result<()> {

@@ -32,11 +32,19 @@ fn start() -> anyhow::Result<Server> {
         }
     }));
     let name = std::env::var("DOOR").unwrap_or_default();
-    let (_, door) = DOORS.into_iter().find(|(known, _)| *known == name).ok_or_else(|| anyhow::anyhow!("DOOR must name one"))?;
+    let (_, door) = DOORS
+        .into_iter()
+        .find(|(known, _)| *known == name)
+        .ok_or_else(|| anyhow::anyhow!("DOOR must name one"))?;
     let directory = tempfile::tempdir()?;
     let runtime = eddyline::runtime()?;
-    let node =
-        runtime.block_on(Node::start(Flags::default().with_log("off").with_data_dir(directory.path()).with_free_ports().resolve()?))?;
+    let node = runtime.block_on(Node::start(
+        Flags::default()
+            .with_log("off")
+            .with_data_dir(directory.path())
+            .with_free_ports()
+            .resolve()?,
+    ))?;
     let server = Server { runtime, node, door, fed: AtomicUsize::new(0), _directory: directory };
     server.as_root("CREATE USER fuzz")?;
     Ok(server)
@@ -47,7 +55,8 @@ impl Server {
         let url = format!("postgres://root@{}/dev", self.node.pg_address());
         self.runtime.block_on(async {
             let (client, connection) = tokio_postgres::connect(&url, NoTls).await?;
-            let driver = eddyline_env::spawn::task("fuzz root", async move { drop(connection.await) });
+            let driver =
+                eddyline_env::spawn::task("fuzz root", async move { drop(connection.await) });
             client.batch_execute(sql).await?;
             driver.abort();
             Ok(())

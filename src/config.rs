@@ -290,9 +290,15 @@ impl Config {
     pub fn rows(&self) -> Vec<(String, String)> {
         let millis = |d: Duration| format!("{}ms", d.as_millis());
         let tls = self.cluster.as_ref().and_then(|c| c.tls.as_ref());
-        let tls_file = |file: fn(&TlsFiles) -> &PathBuf| tls.map(|t| file(t).display().to_string()).unwrap_or_default();
+        let tls_file = |file: fn(&TlsFiles) -> &PathBuf| {
+            tls.map(|t| file(t).display().to_string()).unwrap_or_default()
+        };
         let client_tls = |file: fn(&ClientTls) -> Option<&PathBuf>| {
-            self.tls.as_ref().and_then(file).map(|file| file.display().to_string()).unwrap_or_default()
+            self.tls
+                .as_ref()
+                .and_then(file)
+                .map(|file| file.display().to_string())
+                .unwrap_or_default()
         };
         [
             ("data_dir", self.data_dir.display().to_string()),
@@ -301,14 +307,36 @@ impl Config {
             ("http_listen", self.http_listen.to_string()),
             ("http_hosts", self.http_hosts.join(",")),
             ("http_origins", self.http_origins.join(",")),
-            ("file_roots", self.access.file_roots.iter().map(|root| root.display().to_string()).collect::<Vec<_>>().join(",")),
+            (
+                "file_roots",
+                self.access
+                    .file_roots
+                    .iter()
+                    .map(|root| root.display().to_string())
+                    .collect::<Vec<_>>()
+                    .join(","),
+            ),
             ("store_endpoints", self.access.store_endpoints.join(",")),
             ("cloud_identity", self.access.cloud_identity.to_string()),
             ("python", self.python.clone()),
-            ("session_defaults", self.session_defaults.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(";")),
+            (
+                "session_defaults",
+                self.session_defaults
+                    .iter()
+                    .map(|(name, value)| format!("{name}={value}"))
+                    .collect::<Vec<_>>()
+                    .join(";"),
+            ),
             ("parallelism", self.parallelism.to_string()),
             ("memory_limit", self.memory_limit_bytes.to_string()),
-            ("disk_cache", if self.is_disk_cache_automatic { raw::AUTO.into() } else { self.disk_cache_bytes.to_string() }),
+            (
+                "disk_cache",
+                if self.is_disk_cache_automatic {
+                    raw::AUTO.into()
+                } else {
+                    self.disk_cache_bytes.to_string()
+                },
+            ),
             ("barrier_interval", millis(self.barrier_interval)),
             ("checkpoint_interval", millis(self.checkpoint_interval)),
             ("flush_interval", millis(self.flush_interval)),
@@ -319,7 +347,10 @@ impl Config {
             ("backfill_rows", self.backfill_rows.to_string()),
             (
                 "roles",
-                self.cluster.as_ref().map(|c| c.roles.iter().map(NodeRole::to_string).collect::<Vec<_>>().join(",")).unwrap_or_default(),
+                self.cluster
+                    .as_ref()
+                    .map(|c| c.roles.iter().map(NodeRole::to_string).collect::<Vec<_>>().join(","))
+                    .unwrap_or_default(),
             ),
             ("meta", self.cluster.as_ref().map(|c| c.meta.join(",")).unwrap_or_default()),
             ("listen", self.cluster.as_ref().map(|c| c.listen.to_string()).unwrap_or_default()),
@@ -330,7 +361,10 @@ impl Config {
             ("tls_cert", client_tls(|t| Some(&t.certificate))),
             ("tls_key", client_tls(|t| Some(&t.key))),
             ("tls_client_ca", client_tls(|t| t.authority.as_ref())),
-            ("root_password", if self.root_password.is_some() { HIDDEN.into() } else { String::new() }),
+            (
+                "root_password",
+                if self.root_password.is_some() { HIDDEN.into() } else { String::new() },
+            ),
             ("secret_key", if self.secret_key.is_some() { HIDDEN.into() } else { String::new() }),
             ("allow_anybody", self.allow_anybody.to_string()),
             ("restore", self.restore.clone().unwrap_or_default()),
@@ -351,7 +385,11 @@ const HIDDEN: &str = "***";
 fn without_secrets(url: &str) -> String {
     match url.split_once('?') {
         Some((base, options)) => {
-            let names: Vec<String> = options.split('&').filter_map(|o| o.split('=').next()).map(|n| format!("{n}=...")).collect();
+            let names: Vec<String> = options
+                .split('&')
+                .filter_map(|o| o.split('=').next())
+                .map(|n| format!("{n}=..."))
+                .collect();
             format!("{base}?{}", names.join("&"))
         }
         None => url.to_owned(),
@@ -416,18 +454,26 @@ impl Flags {
 
     fn figment(&self) -> Result<Figment, ConfigError> {
         let mut figment = Figment::from(Serialized::defaults(defaults()));
-        if let Some(file) = self.config.clone().or_else(|| std::env::var_os("EDDYLINE_CONFIG").map(PathBuf::from)) {
+        if let Some(file) =
+            self.config.clone().or_else(|| std::env::var_os("EDDYLINE_CONFIG").map(PathBuf::from))
+        {
             if !file.is_file() {
-                return Err(ConfigError(format!("cannot read the settings file {}", file.display())));
+                return Err(ConfigError(format!(
+                    "cannot read the settings file {}",
+                    file.display()
+                )));
             }
             figment = figment.merge(Toml::file_exact(file));
         }
-        Ok(figment.merge(environment::EnvironmentProvider).merge(Serialized::from(self, Profile::Default)))
+        Ok(figment
+            .merge(environment::EnvironmentProvider)
+            .merge(Serialized::from(self, Profile::Default)))
     }
 
     /// Merges and validates the settings.
     pub fn resolve(&self) -> Result<Config, ConfigError> {
-        let settings: RawSettings = self.figment()?.extract().map_err(|e| ConfigError(one_line(&e)))?;
+        let settings: RawSettings =
+            self.figment()?.extract().map_err(|e| ConfigError(one_line(&e)))?;
         settings.resolve()
     }
 
@@ -442,16 +488,25 @@ impl Flags {
             match metadata.name.as_ref() {
                 name if name.contains("RawSettings") => "default".to_owned(),
                 name if name.contains("Flags") => "flag".to_owned(),
-                name if name.contains("environment") => format!("variable EDDYLINE_{}", key.to_uppercase()),
+                name if name.contains("environment") => {
+                    format!("variable EDDYLINE_{}", key.to_uppercase())
+                }
                 name => metadata.source.as_ref().map_or(name.to_owned(), |s| format!("file {s}")),
             }
         };
         let shown = |key: &str, value: &toml::Value| match (key, value.as_str()) {
-            (_, Some(text)) if SECRET_SETTINGS.contains(&key) && !text.is_empty() && !text.starts_with('@') => format!("\"{HIDDEN}\""),
+            (_, Some(text))
+                if SECRET_SETTINGS.contains(&key) && !text.is_empty() && !text.starts_with('@') =>
+            {
+                format!("\"{HIDDEN}\"")
+            }
             ("store_url", Some(url)) => format!("{:?}", without_secrets(url)),
             _ => value.to_string(),
         };
-        Ok(values.iter().map(|(key, value)| format!("{key} = {}  # {}", shown(key, value), source(key))).collect())
+        Ok(values
+            .iter()
+            .map(|(key, value)| format!("{key} = {}  # {}", shown(key, value), source(key)))
+            .collect())
     }
 }
 
@@ -468,7 +523,11 @@ impl Format for Toml {
         toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-            serde::de::Error::custom(format!("line {}, column {column}: {}", before.matches('\n').count() + 1, error.message()))
+            serde::de::Error::custom(format!(
+                "line {}, column {column}: {}",
+                before.matches('\n').count() + 1,
+                error.message()
+            ))
         })
     }
 }
@@ -476,8 +535,10 @@ impl Format for Toml {
 fn one_line(error: &figment::Error) -> String {
     let first = error.clone().into_iter().next().map(|mut first| {
         // figment shows a TOML date as a map.
-        if let (Some(key), figment::error::Kind::InvalidType(found, wanted)) = (first.path.last(), &first.kind)
-            && (SECRET_SETTINGS.contains(&key.as_str()) || (*found == figment::error::Actual::Map && wanted == "a string"))
+        if let (Some(key), figment::error::Kind::InvalidType(found, wanted)) =
+            (first.path.last(), &first.kind)
+            && (SECRET_SETTINGS.contains(&key.as_str())
+                || (*found == figment::error::Actual::Map && wanted == "a string"))
         {
             first.kind = figment::error::Kind::Message("expected a quoted string".into());
         }
@@ -486,7 +547,9 @@ fn one_line(error: &figment::Error) -> String {
     let text = first.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
     let text = text.replace('\n', " ");
     // A misspelt variable or key: say which, not which struct.
-    let text = text.replace(", expected one of", "; the settings are").replace("unknown field: found", "unknown setting");
+    let text = text
+        .replace(", expected one of", "; the settings are")
+        .replace("unknown field: found", "unknown setting");
     text.replace("for key \"default.", "for key \"")
 }
 
@@ -496,14 +559,24 @@ mod tests {
 
     #[test]
     fn flags_win_and_the_source_is_told() {
-        let flags = Flags { pg_listen: Some("127.0.0.1:1".into()), parallelism: Some("3".into()), ..Flags::default() };
+        let flags = Flags {
+            pg_listen: Some("127.0.0.1:1".into()),
+            parallelism: Some("3".into()),
+            ..Flags::default()
+        };
         let config = flags.resolve().expect("valid");
         assert_eq!(config.pg_listen.port(), 1);
         assert_eq!(config.parallelism, 3);
         assert_eq!(config.http_listen.port(), 4567);
         let lines = flags.explain().expect("valid");
-        assert!(lines.iter().any(|l| l.starts_with("pg_listen") && l.ends_with("# flag")), "{lines:?}");
-        assert!(lines.iter().any(|l| l.starts_with("http_listen") && l.ends_with("# default")), "{lines:?}");
+        assert!(
+            lines.iter().any(|l| l.starts_with("pg_listen") && l.ends_with("# flag")),
+            "{lines:?}"
+        );
+        assert!(
+            lines.iter().any(|l| l.starts_with("http_listen") && l.ends_with("# default")),
+            "{lines:?}"
+        );
     }
 
     #[test]
@@ -511,7 +584,9 @@ mod tests {
         let text = include_str!("../config/eddyline.toml");
         let mut wanted = toml::Table::try_from(defaults()).expect("a table");
         for by_machine in ["parallelism", "memory_limit"] {
-            assert!(wanted.remove(by_machine).is_some() && text.contains(&format!("# {by_machine} = ")));
+            assert!(
+                wanted.remove(by_machine).is_some() && text.contains(&format!("# {by_machine} = "))
+            );
         }
         assert_eq!(text.parse::<toml::Table>().expect("TOML"), wanted);
     }
@@ -534,7 +609,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("e.toml");
         std::fs::write(&file, "barier_interval = \"1s\"\n").expect("written");
-        let error = Flags { config: Some(file), ..Flags::default() }.resolve().expect_err("must be refused");
+        let error = Flags { config: Some(file), ..Flags::default() }
+            .resolve()
+            .expect_err("must be refused");
         assert!(error.0.contains("barier_interval"), "{error}");
     }
 }

@@ -47,7 +47,8 @@ pub fn run(args: DemoArgs) -> ExitCode {
 
 fn start(args: DemoArgs) -> anyhow::Result<()> {
     let directory = tempfile::Builder::new().prefix("eddyline-demo-").tempdir()?;
-    let config = args.flags.with_log("warn").with_data_dir_unless_given(directory.path()).resolve()?;
+    let config =
+        args.flags.with_log("warn").with_data_dir_unless_given(directory.path()).resolve()?;
     logging::install(&config.log)?;
     runtime()?.block_on(async {
         let node = Node::start(config).await?;
@@ -105,11 +106,14 @@ fn table(messages: &[SimpleQueryMessage]) -> String {
     for message in messages {
         match message {
             SimpleQueryMessage::RowDescription(columns) => {
-                let names: Vec<String> = columns.iter().map(|c| format!("{:>26}", c.name())).collect();
+                let names: Vec<String> =
+                    columns.iter().map(|c| format!("{:>26}", c.name())).collect();
                 text.push_str(&format!("{}\n", names.join(" |")));
             }
             SimpleQueryMessage::Row(row) => {
-                let cells: Vec<String> = (0..row.len()).map(|i| format!("{:>26}", row.get(i).unwrap_or("NULL"))).collect();
+                let cells: Vec<String> = (0..row.len())
+                    .map(|i| format!("{:>26}", row.get(i).unwrap_or("NULL")))
+                    .collect();
                 text.push_str(&format!("{}\n", cells.join(" |")));
             }
             _ => {}

@@ -10,9 +10,12 @@ const QUIET: &str = "openraft=error,actix_server=warn";
 /// Installs the logger for the process; a filter that cannot be read is an error. Later calls keep the first logger.
 pub fn install(filter: &str) -> Result<(), ConfigError> {
     // The last directive for a target wins.
-    let filter =
-        EnvFilter::try_new(format!("{QUIET},{filter}")).map_err(|e| ConfigError(format!("log must be a level or a filter: {e}")))?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
+    let filter = EnvFilter::try_new(format!("{QUIET},{filter}"))
+        .map_err(|e| ConfigError(format!("log must be a level or a filter: {e}")))?;
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr)
+        .with_ansi(std::io::stderr().is_terminal());
     let _ = builder.try_init();
     Ok(())
 }

@@ -74,11 +74,22 @@ fn main() -> ExitCode {
         return ExitCode::from(EXIT_USAGE);
     }
     eddyline_session::budget::install_meter(heap_unsafe::held_by_thread);
-    if !matches!(cli.command, Some(Command::Sql(_) | Command::Ctl(_) | Command::Dump(_) | Command::Apply(_) | Command::Completions { .. }))
-    {
+    if !matches!(
+        cli.command,
+        Some(
+            Command::Sql(_)
+                | Command::Ctl(_)
+                | Command::Dump(_)
+                | Command::Apply(_)
+                | Command::Completions { .. }
+        )
+    ) {
         let unknown = eddyline::config::unknown_variables();
         if !unknown.is_empty() {
-            eprintln!("eddyline: warning: ignoring environment variables that are not settings: {}", unknown.join(", "));
+            eprintln!(
+                "eddyline: warning: ignoring environment variables that are not settings: {}",
+                unknown.join(", ")
+            );
         }
     }
     match cli.command {
@@ -97,7 +108,9 @@ fn main() -> ExitCode {
         Some(Command::Completions { shell }) => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "eddyline", &mut script);
-            std::io::stdout().write_all(&script).map_or_else(|error| report_usage_error(&error), |()| ExitCode::SUCCESS)
+            std::io::stdout()
+                .write_all(&script)
+                .map_or_else(|error| report_usage_error(&error), |()| ExitCode::SUCCESS)
         }
         Some(Command::Config(flags)) => match flags.explain() {
             Ok(lines) => {
@@ -118,7 +131,12 @@ fn usage(error: &clap::Error) -> ExitCode {
     }
     let text = error.render().to_string();
     // The first paragraph includes the missing arguments or the possible values.
-    let paragraph = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
+    let paragraph = text
+        .lines()
+        .map(str::trim)
+        .take_while(|line| !line.is_empty())
+        .collect::<Vec<_>>()
+        .join(" ");
     let message = paragraph.trim_start_matches("error: ");
     eprintln!("eddyline: {message} (see {} --help)", invoked_command(std::env::args().skip(1)));
     ExitCode::from(EXIT_USAGE)

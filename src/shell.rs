@@ -47,7 +47,12 @@ pub struct CtlArgs {
     #[arg(long, global = true)]
     json: bool,
     /// Connection URL
-    #[arg(long, global = true, default_value = "postgres://root@127.0.0.1:4566/dev", env = "EDDYLINE_URL")]
+    #[arg(
+        long,
+        global = true,
+        default_value = "postgres://root@127.0.0.1:4566/dev",
+        env = "EDDYLINE_URL"
+    )]
     url: String,
 }
 
@@ -114,7 +119,9 @@ enum StoreCommand {
 pub fn run(args: SqlArgs) -> ExitCode {
     with_client(&args.url, async |client| {
         let mut shell = ShellState::default();
-        let mut succeeded = !args.command.is_empty() || !args.file.is_empty() || shell.run(client, ShellInput::standard()).await;
+        let mut succeeded = !args.command.is_empty()
+            || !args.file.is_empty()
+            || shell.run(client, ShellInput::standard()).await;
         for text in &args.command {
             succeeded = succeeded && shell.execute(client, text, &mut ShellInput::piped()).await;
         }
@@ -153,23 +160,31 @@ pub fn ctl(args: CtlArgs) -> ExitCode {
             &[&order]
         }
         CtlCommand::Store(StoreCommand::Verify) => {
-            return with_client(&args.url, async |client| match answer(client, "VERIFY STORE").await {
-                Some(0) => ExitCode::SUCCESS,
-                _ => ExitCode::FAILURE,
+            return with_client(&args.url, async |client| {
+                match answer(client, "VERIFY STORE").await {
+                    Some(0) => ExitCode::SUCCESS,
+                    _ => ExitCode::FAILURE,
+                }
             });
         }
         CtlCommand::Diagnose { file, http } => {
             let config = args.url.parse::<tokio_postgres::Config>().ok();
             let host = config.as_ref().and_then(|c| c.get_hosts().first());
-            let host = if let Some(tokio_postgres::config::Host::Tcp(name)) = host { name.clone() } else { "127.0.0.1".into() };
-            return with_client(&args.url, async |client| match diagnose::diagnose(client, http, &host, file).await {
-                Ok(file) => {
-                    println!("{}", file.display());
-                    ExitCode::SUCCESS
-                }
-                Err(error) => {
-                    eprintln!("eddyline: {error}");
-                    ExitCode::FAILURE
+            let host = if let Some(tokio_postgres::config::Host::Tcp(name)) = host {
+                name.clone()
+            } else {
+                "127.0.0.1".into()
+            };
+            return with_client(&args.url, async |client| {
+                match diagnose::diagnose(client, http, &host, file).await {
+                    Ok(file) => {
+                        println!("{}", file.display());
+                        ExitCode::SUCCESS
+                    }
+                    Err(error) => {
+                        eprintln!("eddyline: {error}");
+                        ExitCode::FAILURE
+                    }
                 }
             });
         }
@@ -192,7 +207,11 @@ pub fn ctl(args: CtlArgs) -> ExitCode {
     };
     with_client(&args.url, async |client| {
         for sql in queries {
-            let succeeded = if args.json { json(client, sql).await } else { answer(client, sql).await.is_some() };
+            let succeeded = if args.json {
+                json(client, sql).await
+            } else {
+                answer(client, sql).await.is_some()
+            };
             if !succeeded {
                 return ExitCode::FAILURE;
             }
@@ -203,7 +222,8 @@ pub fn ctl(args: CtlArgs) -> ExitCode {
 
 /// `postgres://user:***@host`.
 fn without_password(url: &str) -> String {
-    let parts = url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?)));
+    let parts =
+        url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?)));
     match parts.and_then(|(scheme, (user, host))| Some((scheme, user.split_once(':')?.0, host))) {
         Some((scheme, user, host)) => format!("{scheme}://{user}:***@{host}"),
         None => url.to_owned(),
@@ -248,7 +268,11 @@ fn with_client(url: &str, work: impl AsyncFnOnce(&Client) -> ExitCode) -> ExitCo
 }
 
 /// Runs `work` until it ends or the server closes the connection.
-async fn drive<S, T>(client: Client, connection: tokio_postgres::Connection<S, T>, work: impl AsyncFnOnce(&Client) -> ExitCode) -> ExitCode
+async fn drive<S, T>(
+    client: Client,
+    connection: tokio_postgres::Connection<S, T>,
+    work: impl AsyncFnOnce(&Client) -> ExitCode,
+) -> ExitCode
 where
     S: AsyncRead + AsyncWrite + Unpin,
     T: AsyncRead + AsyncWrite + Unpin,
@@ -263,14 +287,18 @@ where
 }
 
 /// Drives the connection to its end and prints the server's notices.
-async fn notices<S, T>(mut connection: tokio_postgres::Connection<S, T>) -> Option<tokio_postgres::Error>
+async fn notices<S, T>(
+    mut connection: tokio_postgres::Connection<S, T>,
+) -> Option<tokio_postgres::Error>
 where
     S: AsyncRead + AsyncWrite + Unpin,
     T: AsyncRead + AsyncWrite + Unpin,
 {
     loop {
         match std::future::poll_fn(|context| connection.poll_message(context)).await? {
-            Ok(AsyncMessage::Notice(notice)) => eprintln!("{}: {}", notice.severity(), notice.message()),
+            Ok(AsyncMessage::Notice(notice)) => {
+                eprintln!("{}: {}", notice.severity(), notice.message())
+            }
             Ok(_) => {}
             Err(error) => return Some(error),
         }
@@ -278,7 +306,11 @@ where
 }
 
 /// Runs `work` to completion. In an interactive shell, Ctrl-C sends a cancel request.
-async fn until_interrupted<T>(client: &Client, is_interactive: bool, work: impl Future<Output = T>) -> (T, bool) {
+async fn until_interrupted<T>(
+    client: &Client,
+    is_interactive: bool,
+    work: impl Future<Output = T>,
+) -> (T, bool) {
     if !is_interactive {
         return (work.await, false);
     }

@@ -48,7 +48,10 @@ pub struct BarrierAligner {
 impl BarrierAligner {
     /// An aligner for channels with the given ports.
     pub fn new(ports: impl IntoIterator<Item = usize>) -> Self {
-        let channels = ports.into_iter().map(|port| AlignedChannel { port, past_barrier: false, waiting: VecDeque::new() }).collect();
+        let channels = ports
+            .into_iter()
+            .map(|port| AlignedChannel { port, past_barrier: false, waiting: VecDeque::new() })
+            .collect();
         BarrierAligner {
             channels,
             ready: VecDeque::new(),
@@ -62,8 +65,10 @@ impl BarrierAligner {
 
     /// Accepts a message from a channel. Fails if the channels deliver barriers of different epochs.
     pub fn push(&mut self, channel: u32, message: ChannelMessage, now_nanos: u64) -> Result<()> {
-        let slot =
-            self.channels.get_mut(channel as usize).ok_or_else(|| Error::internal(format!("message on unknown channel {channel}")))?;
+        let slot = self
+            .channels
+            .get_mut(channel as usize)
+            .ok_or_else(|| Error::internal(format!("message on unknown channel {channel}")))?;
         if slot.past_barrier {
             slot.waiting.push_back(message);
             return Ok(());
@@ -98,7 +103,11 @@ impl BarrierAligner {
     fn admit(&mut self, channel: usize, message: ChannelMessage, now_nanos: u64) -> Result<()> {
         let injected = match message {
             ChannelMessage::Chunk(chunk, permit) => {
-                self.ready.push_back(AlignedInput::Chunk { port: self.channels[channel].port, chunk, permit });
+                self.ready.push_back(AlignedInput::Chunk {
+                    port: self.channels[channel].port,
+                    chunk,
+                    permit,
+                });
                 return Ok(());
             }
             ChannelMessage::Watermarks(watermarks) => {
@@ -110,7 +119,10 @@ impl BarrierAligner {
         if let Some(current) = &self.current
             && current.barrier.epoch != injected.barrier.epoch
         {
-            let text = format!("barriers {} and {} meet in one alignment", current.barrier.epoch, injected.barrier.epoch);
+            let text = format!(
+                "barriers {} and {} meet in one alignment",
+                current.barrier.epoch, injected.barrier.epoch
+            );
             return Err(Error::internal(text));
         }
         self.channels[channel].past_barrier = true;
@@ -120,7 +132,8 @@ impl BarrierAligner {
             self.current = Some(injected);
             return Ok(());
         }
-        self.alignment_nanos += now_nanos.saturating_sub(self.first_arrival.take().unwrap_or(now_nanos));
+        self.alignment_nanos +=
+            now_nanos.saturating_sub(self.first_arrival.take().unwrap_or(now_nanos));
         self.ready.push_back(AlignedInput::Barrier(injected, std::mem::take(&mut self.watermarks)));
         self.current = None;
         self.arrived = 0;
@@ -151,15 +164,28 @@ mod tests {
     use rand::RngExt;
 
     fn barrier(epoch: u64) -> ChannelMessage {
-        let barrier =
-            Barrier { domain: DomainId(1), epoch: Epoch(epoch), prev: Epoch(epoch - 1), term: 1, kind: BarrierKind::Plain, mutation: None };
-        ChannelMessage::Barrier(Arc::new(InjectedBarrier { attempt: 1, barrier, injected_nanos: 0 }))
+        let barrier = Barrier {
+            domain: DomainId(1),
+            epoch: Epoch(epoch),
+            prev: Epoch(epoch - 1),
+            term: 1,
+            kind: BarrierKind::Plain,
+            mutation: None,
+        };
+        ChannelMessage::Barrier(Arc::new(InjectedBarrier {
+            attempt: 1,
+            barrier,
+            injected_nanos: 0,
+        }))
     }
 
     fn chunk(value: i64) -> ChannelMessage {
         let column = Arc::new(Int64Array::from(vec![value])) as ArrayRef;
         let chunk = Chunk::append_only(RecordBatch::try_from_iter([("v", column)]).unwrap());
-        ChannelMessage::Chunk(chunk, ChannelCredits::new(ChannelBudget::default()).try_take(1, 8).unwrap())
+        ChannelMessage::Chunk(
+            chunk,
+            ChannelCredits::new(ChannelBudget::default()).try_take(1, 8).unwrap(),
+        )
     }
 
     /// Epochs of random lengths on random channels, interleaved at random: every chunk comes out in its epoch, and each channel in order.
@@ -175,7 +201,9 @@ mod tests {
                 let mut stream = VecDeque::new();
                 for epoch in 1..6u64 {
                     for position in 0..random.random_range(0..4) {
-                        stream.push_back(chunk(channel as i64 * 1000 + epoch as i64 * 100 + position));
+                        stream.push_back(chunk(
+                            channel as i64 * 1000 + epoch as i64 * 100 + position,
+                        ));
                         expected += 1;
                     }
                     stream.push_back(barrier(epoch));
@@ -199,9 +227,14 @@ mod tests {
                         epoch += 1;
                     }
                     Some(AlignedInput::Chunk { port, chunk, .. }) => {
-                        let value = chunk.column(0).as_any().downcast_ref::<Int64Array>().unwrap().value(0);
+                        let value =
+                            chunk.column(0).as_any().downcast_ref::<Int64Array>().unwrap().value(0);
                         assert_eq!(value / 1000, port as i64, "seed {seed}");
-                        assert_eq!(value / 100 % 10, epoch as i64, "seed {seed}: chunk {value} in epoch {epoch}");
+                        assert_eq!(
+                            value / 100 % 10,
+                            epoch as i64,
+                            "seed {seed}: chunk {value} in epoch {epoch}"
+                        );
                         assert!(value > last[port], "seed {seed}: order of channel {port}");
                         last[port] = value;
                         seen += 1;

@@ -38,7 +38,9 @@ impl ArbiterPool {
             });
         })
         .map_err(|e| Error::internal(format!("could not start the actor system thread: {e}")))?;
-        let handles = rx.recv().map_err(|_| Error::internal("the actor system thread exited during startup"))?;
+        let handles = rx
+            .recv()
+            .map_err(|_| Error::internal("the actor system thread exited during startup"))?;
         Ok(ArbiterPool { handles, system: Mutex::new(Some((stop, thread))) })
     }
 
@@ -58,7 +60,12 @@ impl ArbiterPool {
 }
 
 impl TaskHost for Arc<ArbiterPool> {
-    fn start(&self, placement: u32, inbox: mpsc::UnboundedSender<MailboxMessage>, task: BoxFuture<'static, ()>) -> Arc<dyn ShardAddress> {
+    fn start(
+        &self,
+        placement: u32,
+        inbox: mpsc::UnboundedSender<MailboxMessage>,
+        task: BoxFuture<'static, ()>,
+    ) -> Arc<dyn ShardAddress> {
         ShardActor::start(self.arbiter(placement), inbox, task)
     }
 

@@ -23,7 +23,11 @@ pub struct BackfillBudget {
 
 impl BackfillBudget {
     pub fn new(limit: u64) -> Arc<Self> {
-        Arc::new(BackfillBudget { limit: AtomicU64::new(limit), used: AtomicU64::new(0), scans: AtomicU64::new(0) })
+        Arc::new(BackfillBudget {
+            limit: AtomicU64::new(limit),
+            used: AtomicU64::new(0),
+            scans: AtomicU64::new(0),
+        })
     }
 
     pub fn set_limit(&self, bytes: u64) {
@@ -54,17 +58,36 @@ impl BackfillThrottle {
     pub fn new(budget: Arc<BackfillBudget>, job: &str) -> Self {
         let rows_read = metrics::counter!("eddyline_backfill_rows_total", "job" => job.to_owned());
         budget.scans.fetch_add(1, Ordering::Relaxed);
-        BackfillThrottle { budget, held: 0, tokens: None, refilled_nanos: None, baseline: None, has_requested_checkpoint: false, rows_read }
+        BackfillThrottle {
+            budget,
+            held: 0,
+            tokens: None,
+            refilled_nanos: None,
+            baseline: None,
+            has_requested_checkpoint: false,
+            rows_read,
+        }
     }
 
     /// Adds the rows that this shard's rate allows since the last call. Returns its progress with an estimate.
     pub fn refill(&mut self, rate: Option<f64>, progress: u64, now_nanos: u64) -> BackfillStats {
-        let seconds = self.refilled_nanos.replace(now_nanos).map_or(0.0, |last| (now_nanos - last) as f64 / 1e9);
-        self.tokens = rate.map(|rate| (self.tokens.unwrap_or(0.0) + rate * seconds).min((rate * MAX_BURST_SECONDS).ceil()));
+        let seconds = self
+            .refilled_nanos
+            .replace(now_nanos)
+            .map_or(0.0, |last| (now_nanos - last) as f64 / 1e9);
+        self.tokens = rate.map(|rate| {
+            (self.tokens.unwrap_or(0.0) + rate * seconds).min((rate * MAX_BURST_SECONDS).ceil())
+        });
         self.baseline.take_if(|(known, ..)| *known != rate);
         let (_, since_nanos, first) = *self.baseline.get_or_insert((rate, now_nanos, progress));
-        let remaining_ms = ((now_nanos - since_nanos) / 1_000_000 * (COMPLETE - progress)).checked_div(progress - first);
-        BackfillStats { scans: 1, progress, remaining_seconds: remaining_ms.map(|ms| ms.div_ceil(1000)), caught_up_readers: 0 }
+        let remaining_ms = ((now_nanos - since_nanos) / 1_000_000 * (COMPLETE - progress))
+            .checked_div(progress - first);
+        BackfillStats {
+            scans: 1,
+            progress,
+            remaining_seconds: remaining_ms.map(|ms| ms.div_ceil(1000)),
+            caught_up_readers: 0,
+        }
     }
 
     /// Charges what was read, and sets the next allowance. `buffered`: bytes that wait for their upload.
@@ -118,7 +141,11 @@ impl BacklogThrottle {
     /// Waits until the next batch may be read.
     pub async fn admit(&self) {
         while let Some(rate) = (self.rate)() {
-            let seconds = if rate > 0.0 { self.last.0 as f64 / rate - self.last.1.elapsed().as_secs_f64() } else { RATE_POLL_SECONDS };
+            let seconds = if rate > 0.0 {
+                self.last.0 as f64 / rate - self.last.1.elapsed().as_secs_f64()
+            } else {
+                RATE_POLL_SECONDS
+            };
             if seconds <= 0.0 {
                 return;
             }

@@ -16,7 +16,9 @@ use crate::exchange::RemoteShardId;
 use crate::external_calls::CallWorker;
 use crate::function_calls::FunctionCaller;
 use crate::input::{ShardInput, SourceInput, SourceOpenParams};
-use crate::shard_registry::{DomainEntry, FragmentEntry, JobEntry, ShardEntry, ShardRegistry, ShardRoute};
+use crate::shard_registry::{
+    DomainEntry, FragmentEntry, JobEntry, ShardEntry, ShardRegistry, ShardRoute,
+};
 use crate::sink_delivery::{SinkDelivery, SinkStats};
 use crate::state::StateReader;
 use crate::stats::{JobMetrics, ShardStats};
@@ -26,8 +28,12 @@ use eddyline_operators::models::vector_index;
 use eddyline_operators::{ShardSpec, SinkLogProgress, chain_operator, head_operator};
 use eddyline_protocol::control::{BuildJob, BuildRequest, ShardPlacement};
 use eddyline_protocol::plan::OperatorKind;
-use eddyline_protocol::{ConnectorSpec, Edge, EdgeFrom, Fragment, FragmentGraph, FragmentHead, JobStatus, TableDesc};
-use eddyline_types::{DomainId, EdgeId, Epoch, Error, FragmentId, JobId, NodeId, Result, ShardId, TableId, vnode};
+use eddyline_protocol::{
+    ConnectorSpec, Edge, EdgeFrom, Fragment, FragmentGraph, FragmentHead, JobStatus, TableDesc,
+};
+use eddyline_types::{
+    DomainId, EdgeId, Epoch, Error, FragmentId, JobId, NodeId, Result, ShardId, TableId, vnode,
+};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +64,9 @@ impl BuildPlan {
     /// The node of each shard of a fragment.
     fn places(&self, fragment: FragmentId) -> Result<&[NodeId]> {
         let places = self.places.get(&fragment).filter(|places| !places.is_empty());
-        places.map(Vec::as_slice).ok_or_else(|| Error::internal(format!("fragment {fragment} has no place")))
+        places
+            .map(Vec::as_slice)
+            .ok_or_else(|| Error::internal(format!("fragment {fragment} has no place")))
     }
 }
 
@@ -108,20 +116,24 @@ impl ShardRegistry {
             let mut registry = self.entries();
             // A job may have failed or been reset while the other shards were starting.
             let is_gone = ids.iter().any(|id| !registry.is_built_by(*id, attempt));
-            let failure =
-                ids.iter().flat_map(|id| registry.fragments_of(*id)).flat_map(|f| &f.shards).find_map(|s| s.failure.lock().take());
+            let failure = ids
+                .iter()
+                .flat_map(|id| registry.fragments_of(*id))
+                .flat_map(|f| &f.shards)
+                .find_map(|s| s.failure.lock().take());
             if !is_gone && failure.is_none() {
                 for id in &ids {
                     if let Some(entry) = registry.jobs.get_mut(id) {
                         entry.is_built = true;
                     }
                 }
-                let entry = registry
-                    .domains
-                    .entry(domain)
-                    .or_insert_with(|| DomainEntry { collector: BarrierCollector::new(attempt), uploads: None });
+                let entry = registry.domains.entry(domain).or_insert_with(|| DomainEntry {
+                    collector: BarrierCollector::new(attempt),
+                    uploads: None,
+                });
                 if entry.collector.attempt != attempt {
-                    *entry = DomainEntry { collector: BarrierCollector::new(attempt), uploads: None };
+                    *entry =
+                        DomainEntry { collector: BarrierCollector::new(attempt), uploads: None };
                 }
                 None
             } else {
@@ -214,8 +226,13 @@ impl ShardRegistry {
                     return Err(reset_during_build());
                 }
                 // Under the registry's lock, so that a later change of the catalog finds the fragment.
-                if let Some(spec) = altered_connector(&self.config().catalog.borrow(), build.job.id, fragment) {
-                    entry.shards.iter().for_each(|shard| drop(shard.options.send_replace(spec.clone())));
+                if let Some(spec) =
+                    altered_connector(&self.config().catalog.borrow(), build.job.id, fragment)
+                {
+                    entry
+                        .shards
+                        .iter()
+                        .for_each(|shard| drop(shard.options.send_replace(spec.clone())));
                 }
                 registry.fragments.insert(fragment.id, entry);
                 started.extend(shards);
@@ -227,23 +244,39 @@ impl ShardRegistry {
     fn plan(&self, attempt: u64, jobs: Vec<BuildJob>, places: ShardPlacement) -> Result<BuildPlan> {
         let mut tables: BTreeMap<TableId, Arc<TableDesc>> = BTreeMap::new();
         let registry = self.entries();
-        let running = jobs.iter().flat_map(|j| registry.senders_of(&j.job)).filter_map(|(_, sender)| registry.jobs.get(&sender.job));
+        let running = jobs
+            .iter()
+            .flat_map(|j| registry.senders_of(&j.job))
+            .filter_map(|(_, sender)| registry.jobs.get(&sender.job));
         for graph in running.map(|e| &e.job.graph).chain(jobs.iter().map(|j| &j.job.graph)) {
             tables.extend(graph.tables.iter().map(|t| (t.id, Arc::new(t.clone()))));
         }
         drop(registry);
         let mut edges: BTreeMap<FragmentId, Vec<Edge>> = BTreeMap::new();
-        let built: BTreeSet<FragmentId> = jobs.iter().flat_map(|j| j.job.graph.fragments.iter().map(|f| f.id)).collect();
+        let built: BTreeSet<FragmentId> =
+            jobs.iter().flat_map(|j| j.job.graph.fragments.iter().map(|f| f.id)).collect();
         for edge in jobs.iter().flat_map(|j| &j.job.graph.edges) {
             let from = sender(edge)?;
             if built.contains(&from) {
                 edges.entry(from).or_default().push(edge.clone());
             }
         }
-        Ok(BuildPlan { jobs, attempt, places, edges, upstream: tables, backfill_rows: self.config().backfill_rows })
+        Ok(BuildPlan {
+            jobs,
+            attempt,
+            places,
+            edges,
+            upstream: tables,
+            backfill_rows: self.config().backfill_rows,
+        })
     }
 
-    fn start_fragment(self: &Arc<Self>, plan: &BuildPlan, build: &BuildJob, fragment: &Fragment) -> Result<Vec<StartedShard>> {
+    fn start_fragment(
+        self: &Arc<Self>,
+        plan: &BuildPlan,
+        build: &BuildJob,
+        fragment: &Fragment,
+    ) -> Result<Vec<StartedShard>> {
         let places = plan.places(fragment.id)?;
         let own = places.iter().enumerate().filter(|(_, node)| **node == self.config().node);
         own.map(|(index, _)| {
@@ -264,11 +297,18 @@ impl ShardRegistry {
         let places = plan.places(fragment.id)?;
         let route = |(index, node): (usize, &NodeId)| {
             let shard = ShardId { fragment: fragment.id, index: index as u32 };
-            let (_, channels) = channels(plan, &build.job.graph, fragment, shard.index, places.len() as u32)?;
-            let here = started.iter().find(|s| s.entry.shard == shard).map(|s| s.entry.post.clone());
+            let (_, channels) =
+                channels(plan, &build.job.graph, fragment, shard.index, places.len() as u32)?;
+            let here =
+                started.iter().find(|s| s.entry.shard == shard).map(|s| s.entry.post.clone());
             let post = match here {
                 Some(post) => post,
-                None => self.exchange.post(self, *node, build.job.id, RemoteShardId { built_by: plan.attempt, shard })?,
+                None => self.exchange.post(
+                    self,
+                    *node,
+                    build.job.id,
+                    RemoteShardId { built_by: plan.attempt, shard },
+                )?,
             };
             Ok(ShardRoute { index: shard.index, post, channels })
         };
@@ -288,7 +328,9 @@ impl ShardRegistry {
         let is_root = channels.is_empty();
         let head = format!("{} {}", fragment.head.name(), fragment.head_id);
         let source = match &fragment.head {
-            FragmentHead::Source { relation, .. } => self.config().catalog.borrow().relations.get(relation).cloned(),
+            FragmentHead::Source { relation, .. } => {
+                self.config().catalog.borrow().relations.get(relation).cloned()
+            }
             _ => None,
         };
         let identity = ShardIdentity {
@@ -296,20 +338,29 @@ impl ShardRegistry {
             shard,
             shards: count,
             head: head.as_str().into(),
-            head_label: source.map_or(head, |source| format!("{} \"{}\"", source.kind.name(), source.name)),
+            head_label: source
+                .map_or(head, |source| format!("{} \"{}\"", source.kind.name(), source.name)),
             is_backfill: matches!(fragment.head, FragmentHead::Backfill { .. }),
         };
-        let (options, new_options) = watch::channel(connector(fragment).cloned().unwrap_or_default());
+        let (options, new_options) =
+            watch::channel(connector(fragment).cloned().unwrap_or_default());
         let (sink, handover) = self.sink(graph, fragment, &new_options)?;
         let (call_queues, callers) = CallWorker::of_fragment(self, job.id, fragment);
-        let (function_channels, function_callers) = FunctionCaller::of_fragment(self, job.id, fragment);
-        let upstream = fragment.head.upstream_table().and_then(|table| plan.upstream.get(&table)).map(Arc::as_ref);
+        let (function_channels, function_callers) =
+            FunctionCaller::of_fragment(self, job.id, fragment);
+        let upstream = fragment
+            .head
+            .upstream_table()
+            .and_then(|table| plan.upstream.get(&table))
+            .map(Arc::as_ref);
         let spec = ShardSpec {
             graph,
             shard,
             shards: count,
             upstream,
-            backfill_rows: graph.vector_index().map_or(plan.backfill_rows, |_| plan.backfill_rows.min(vector_index::BUILD_ROWS)),
+            backfill_rows: graph
+                .vector_index()
+                .map_or(plan.backfill_rows, |_| plan.backfill_rows.min(vector_index::BUILD_ROWS)),
             handover,
             call_queues: &call_queues,
             function_channels: &function_channels,
@@ -317,23 +368,39 @@ impl ShardRegistry {
             shared_segments: &self.config().shared_segments,
         };
         let (chain, changes_level) = chain(&spec, fragment, job.id)?;
-        let (input, dml) = self.input(job.id, fragment, shard.index, count, build.generation, new_options);
+        let (input, dml) =
+            self.input(job.id, fragment, shard.index, count, build.generation, new_options);
         let source = match (&input, &fragment.head) {
-            (ShardInput::Source(input), FragmentHead::Source { relation, .. }) => Some((*relation, input.stats.clone())),
+            (ShardInput::Source(input), FragmentHead::Source { relation, .. }) => {
+                Some((*relation, input.stats.clone()))
+            }
             _ => None,
         };
         self.admit_shard(build, plan.attempt, dml)?;
-        let mut tables: BTreeMap<TableId, Arc<TableDesc>> = graph.tables.iter().map(|t| (t.id, Arc::new(t.clone()))).collect();
+        let mut tables: BTreeMap<TableId, Arc<TableDesc>> =
+            graph.tables.iter().map(|t| (t.id, Arc::new(t.clone()))).collect();
         if let Some(table) = fragment.head.upstream_table() {
             tables.extend(plan.upstream.get(&table).map(|t| (table, t.clone())));
         }
-        let (call_queues, function_channels) = (call_queues.into_values().collect(), function_channels.into_values().collect());
-        let stats = Arc::new(ShardStats { operators: chain.stats(), call_queues, function_channels, ..ShardStats::default() });
+        let (call_queues, function_channels) =
+            (call_queues.into_values().collect(), function_channels.into_values().collect());
+        let stats = Arc::new(ShardStats {
+            operators: chain.stats(),
+            call_queues,
+            function_channels,
+            ..ShardStats::default()
+        });
         let vnodes = vnode::range_of_shard(shard.index, count);
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let ctx = ShardContext {
             outputs: ShardOutputs::default(),
-            reader: StateReader::new(self.store().clone(), tables, vnodes, self.host().is_inline(), build.state_epoch),
+            reader: StateReader::new(
+                self.store().clone(),
+                tables,
+                vnodes,
+                self.host().is_inline(),
+                build.state_epoch,
+            ),
             errors: ErrorLog::new(job.id, shard.index, graph.table(graph.errors_table).cloned()),
             stats: stats.clone(),
             slice_started: 0,
@@ -351,7 +418,11 @@ impl ShardRegistry {
             is_state_written: false,
             throttle: (identity.is_backfill && job.status == JobStatus::Creating)
                 .then(|| BackfillThrottle::new(self.backfill_budget.clone(), &job.id.to_string())),
-            difference: ShardDifference::of(build, fragment, vnode::range_of_shard(shard.index, count)),
+            difference: ShardDifference::of(
+                build,
+                fragment,
+                vnode::range_of_shard(shard.index, count),
+            ),
             identity,
             inbox: messages,
             aligner,
@@ -370,32 +441,76 @@ impl ShardRegistry {
         };
         // Shard i of every fragment shares a thread, so streams that need no shuffle stay on it; fragments with fewer shards than threads are spread.
         let threads = self.host().threads();
-        let arbiter = if count >= threads { shard.index } else { shard.index + fragment.id.0 } % threads.max(1);
+        let arbiter = if count >= threads { shard.index } else { shard.index + fragment.id.0 }
+            % threads.max(1);
         let (ready, readiness) = oneshot::channel();
-        let (stop, ended, failure) = (CancellationToken::new(), CancellationToken::new(), Arc::new(Mutex::new(None)));
-        let guard =
-            TaskExitGuard { shard_registry: self.clone(), job: job.id, ended: ended.clone(), failure: failure.clone(), is_over: false };
-        let post = self.host().start(arbiter, inbox, Box::pin(run_guarded(task, ready, stop.clone(), guard)));
+        let (stop, ended, failure) =
+            (CancellationToken::new(), CancellationToken::new(), Arc::new(Mutex::new(None)));
+        let guard = TaskExitGuard {
+            shard_registry: self.clone(),
+            job: job.id,
+            ended: ended.clone(),
+            failure: failure.clone(),
+            is_over: false,
+        };
+        let post = self.host().start(
+            arbiter,
+            inbox,
+            Box::pin(run_guarded(task, ready, stop.clone(), guard)),
+        );
         let (sink, delivery) = sink.unzip();
         let delivery = delivery.map(|delivery| ("delivery", delivery.run().boxed()));
-        let function_callers = function_callers.into_iter().map(|caller| ("function calls", caller.run().boxed()));
-        for (name, work) in
-            callers.into_iter().map(|caller| ("external calls", caller.run().boxed())).chain(function_callers).chain(delivery)
+        let function_callers =
+            function_callers.into_iter().map(|caller| ("function calls", caller.run().boxed()));
+        for (name, work) in callers
+            .into_iter()
+            .map(|caller| ("external calls", caller.run().boxed()))
+            .chain(function_callers)
+            .chain(delivery)
         {
             let ended = ended.clone();
-            self.host().io(name, Box::pin(async move { ended.run_until_cancelled(work).await.unwrap_or_default() }));
+            self.host().io(
+                name,
+                Box::pin(async move { ended.run_until_cancelled(work).await.unwrap_or_default() }),
+            );
         }
         let backfilled_at = AtomicU64::new(0);
-        let entry =
-            ShardEntry { shard, post, is_root, stop, is_cancelled, ended, stats, arbiter, backfilled_at, failure, options, source, sink };
-        Ok(StartedShard { stop_on_drop: entry.stop.clone().drop_guard(), entry: Arc::new(entry), ready: readiness })
+        let entry = ShardEntry {
+            shard,
+            post,
+            is_root,
+            stop,
+            is_cancelled,
+            ended,
+            stats,
+            arbiter,
+            backfilled_at,
+            failure,
+            options,
+            source,
+            sink,
+        };
+        Ok(StartedShard {
+            stop_on_drop: entry.stop.clone().drop_guard(),
+            entry: Arc::new(entry),
+            ready: readiness,
+        })
     }
 
     /// Registers a shard's DML queue, if any. Fails if the job was reset: its entry may belong to a later attempt by now.
-    fn admit_shard(&self, build: &BuildJob, attempt: u64, dml: Option<Arc<DmlQueue>>) -> Result<()> {
+    fn admit_shard(
+        &self,
+        build: &BuildJob,
+        attempt: u64,
+        dml: Option<Arc<DmlQueue>>,
+    ) -> Result<()> {
         let catalog = self.config().catalog.borrow().clone();
         let mut registry = self.entries();
-        let entry = registry.jobs.get_mut(&build.job.id).filter(|entry| entry.built_by == attempt).ok_or_else(reset_during_build)?;
+        let entry = registry
+            .jobs
+            .get_mut(&build.job.id)
+            .filter(|entry| entry.built_by == attempt)
+            .ok_or_else(reset_during_build)?;
         if let Some(queue) = dml {
             // All statements of a table go through its first shard: that keeps their order, and routing is cheap.
             entry.dml.get_or_insert(queue);
@@ -413,8 +528,11 @@ impl ShardRegistry {
     ) -> Result<(Option<(Arc<SinkStats>, SinkDelivery)>, Arc<SinkLogProgress>)> {
         let stats = Arc::new(SinkStats::default());
         let handover = stats.handover.clone();
-        let Some(OperatorKind::Sink(node)) = fragment.chain.last().map(|n| &n.kind) else { return Ok((None, handover)) };
-        let delivery = SinkDelivery::new(self.clone(), graph, node, options.clone(), stats.clone())?;
+        let Some(OperatorKind::Sink(node)) = fragment.chain.last().map(|n| &n.kind) else {
+            return Ok((None, handover));
+        };
+        let delivery =
+            SinkDelivery::new(self.clone(), graph, node, options.clone(), stats.clone())?;
         Ok((delivery.map(|d| (stats, d)), handover))
     }
 
@@ -438,11 +556,23 @@ impl ShardRegistry {
                     offsets: BTreeMap::new(),
                 };
                 let (open, rows) = (self.config().open_source.clone(), self.config().source_rows);
-                (ShardInput::Source(Box::new(SourceInput::new(job, opening, open, *offsets, rows, self.host().is_inline(), options))), None)
+                (
+                    ShardInput::Source(Box::new(SourceInput::new(
+                        job,
+                        opening,
+                        open,
+                        *offsets,
+                        rows,
+                        self.host().is_inline(),
+                        options,
+                    ))),
+                    None,
+                )
             }
             FragmentHead::Dml { .. } => {
                 // The output adds the row id, if there is one.
-                let widths = (fragment.head_schema.fields().len(), fragment.output_schema().fields().len());
+                let widths =
+                    (fragment.head_schema.fields().len(), fragment.output_schema().fields().len());
                 let queue = DmlQueue::new(self.config().dml_queue_bytes, widths, generation);
                 (ShardInput::Dml(queue.clone()), Some(queue))
             }
@@ -452,7 +582,12 @@ impl ShardRegistry {
 }
 
 /// Runs a task until it exits or is stopped, and reports a failure or panic to the registry.
-async fn run_guarded(task: ShardTask, ready: oneshot::Sender<()>, stop: CancellationToken, mut guard: TaskExitGuard) {
+async fn run_guarded(
+    task: ShardTask,
+    ready: oneshot::Sender<()>,
+    stop: CancellationToken,
+    mut guard: TaskExitGuard,
+) {
     let run = AssertUnwindSafe(task.run(ready)).catch_unwind();
     // The task is dropped at the end of this statement, before the guard signals its exit.
     let result = stop.run_until_cancelled(run).await;
@@ -460,7 +595,9 @@ async fn run_guarded(task: ShardTask, ready: oneshot::Sender<()>, stop: Cancella
     let failure = match result {
         None | Some(Ok(Ok(()))) => return,
         Some(Ok(Err(failure))) => failure,
-        Some(Err(panic)) => ShardFailure { operator: "Task".into(), error: Error::from_panic(panic) },
+        Some(Err(panic)) => {
+            ShardFailure { operator: "Task".into(), error: Error::from_panic(panic) }
+        }
     };
     guard.fail(failure);
 }
@@ -484,7 +621,10 @@ impl TaskExitGuard {
 impl Drop for TaskExitGuard {
     fn drop(&mut self) {
         if !self.is_over {
-            self.fail(ShardFailure { operator: "Task".into(), error: Error::internal("the shard's thread exited") });
+            self.fail(ShardFailure {
+                operator: "Task".into(),
+                error: Error::internal("the shard's thread exited"),
+            });
         }
         self.ended.cancel();
     }
@@ -493,12 +633,18 @@ impl Drop for TaskExitGuard {
 fn sender(edge: &Edge) -> Result<FragmentId> {
     match edge.from {
         EdgeFrom::Fragment(from) => Ok(from),
-        EdgeFrom::Relation(relation) => Err(Error::internal(format!("edge {} still comes from relation {relation}", edge.id))),
+        EdgeFrom::Relation(relation) => {
+            Err(Error::internal(format!("edge {} still comes from relation {relation}", edge.id)))
+        }
     }
 }
 
 fn edge_of(graph: &FragmentGraph, id: EdgeId) -> Result<&Edge> {
-    graph.edges.iter().find(|e| e.id == id).ok_or_else(|| Error::internal(format!("edge {id} is not in the graph")))
+    graph
+        .edges
+        .iter()
+        .find(|e| e.id == id)
+        .ok_or_else(|| Error::internal(format!("edge {id} is not in the graph")))
 }
 
 /// Input edges of a fragment with the port of each.
@@ -507,7 +653,9 @@ fn ports(head: &FragmentHead) -> Vec<(EdgeId, usize)> {
         FragmentHead::Source { .. } | FragmentHead::Dml { .. } => Vec::new(),
         FragmentHead::Receive { edges } => edges.iter().map(|e| (*e, 0)).collect(),
         FragmentHead::Join(join) => vec![(join.left.edge, 0), (join.right.edge, 1)],
-        FragmentHead::Recursion(recursion) => recursion.edges().into_iter().enumerate().map(|(port, edge)| (edge, port)).collect(),
+        FragmentHead::Recursion(recursion) => {
+            recursion.edges().into_iter().enumerate().map(|(port, edge)| (edge, port)).collect()
+        }
         FragmentHead::Backfill { edge, .. } => vec![(*edge, 0)],
         FragmentHead::DynamicFilter(filter) => filter.edges().iter().copied().zip(0..).collect(),
         FragmentHead::Cdc(capture) => capture.edges.iter().copied().zip(0..).collect(),
@@ -530,13 +678,18 @@ fn channels(
         let edge = edge_of(graph, id)?;
         let from = sender(edge)?;
         let senders = plan.places(from)?.len() as u32;
-        for sender in (0..senders).filter(|s| is_connected(&edge.dispatch, *s, senders, index, count)) {
+        for sender in
+            (0..senders).filter(|s| is_connected(&edge.dispatch, *s, senders, index, count))
+        {
             numbers.insert((id, sender), port_of.len() as u32);
             port_of.push(port);
         }
     }
     if port_of.is_empty() && !ports(&fragment.head).is_empty() {
-        return Err(Error::internal(format!("shard {index} of fragment {} has no input", fragment.id)));
+        return Err(Error::internal(format!(
+            "shard {index} of fragment {} has no input",
+            fragment.id
+        )));
     }
     Ok((BarrierAligner::new(port_of), numbers))
 }
@@ -560,7 +713,10 @@ fn chain(spec: &ShardSpec<'_>, fragment: &Fragment, job: JobId) -> Result<(Opera
 }
 
 fn operators(fragment: &Fragment) -> String {
-    std::iter::once(fragment.head.name()).chain(fragment.chain.iter().map(|n| n.kind.name())).collect::<Vec<_>>().join(" > ")
+    std::iter::once(fragment.head.name())
+        .chain(fragment.chain.iter().map(|n| n.kind.name()))
+        .collect::<Vec<_>>()
+        .join(" > ")
 }
 
 fn is_entry(graph: &FragmentGraph, fragment: &Fragment) -> bool {
@@ -570,5 +726,6 @@ fn is_entry(graph: &FragmentGraph, fragment: &Fragment) -> bool {
 }
 
 fn is_output(graph: &FragmentGraph, fragment: &Fragment) -> bool {
-    graph.output == Some(fragment.id) || fragment.chain.last().is_some_and(|n| matches!(n.kind, OperatorKind::Sink(_)))
+    graph.output == Some(fragment.id)
+        || fragment.chain.last().is_some_and(|n| matches!(n.kind, OperatorKind::Sink(_)))
 }

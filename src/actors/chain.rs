@@ -127,7 +127,13 @@ pub struct OperatorChain {
 
 impl OperatorChain {
     /// Adds an operator at the end. `job` labels its metrics.
-    pub fn add(&mut self, operator: Box<dyn Operator>, name: &'static str, id: OperatorId, job: &str) {
+    pub fn add(
+        &mut self,
+        operator: Box<dyn Operator>,
+        name: &'static str,
+        id: OperatorId,
+        job: &str,
+    ) {
         job.clone_into(&mut self.job);
         let label = format!("{name} {id}");
         let rows_in = metrics::counter!("eddyline_operator_rows_in_total", "job" => job.to_owned(), "operator" => label.clone());
@@ -176,7 +182,10 @@ impl OperatorChain {
                     OperatorStep::Again => ctx.yield_if_due().await,
                     OperatorStep::Need(requests) => self.supply(level, requests, ctx).await?,
                     OperatorStep::Emit(_) => {
-                        return Err(self.failure(level, Error::internal("an operator emitted before it was given anything")));
+                        return Err(self.failure(
+                            level,
+                            Error::internal("an operator emitted before it was given anything"),
+                        ));
                     }
                 }
             }
@@ -185,7 +194,13 @@ impl OperatorChain {
     }
 
     /// Pushes a chunk into a level and processes it to the end of the chain.
-    pub async fn push(&mut self, level: usize, port: usize, chunk: Chunk, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
+    pub async fn push(
+        &mut self,
+        level: usize,
+        port: usize,
+        chunk: Chunk,
+        ctx: &mut ShardContext,
+    ) -> Result<(), ShardFailure> {
         if ctx.is_cancelled() {
             return Ok(());
         }
@@ -228,7 +243,9 @@ impl OperatorChain {
 
     /// Whether the passage of time has changed an operator since the last call.
     pub fn take_changed(&mut self) -> bool {
-        self.levels.iter_mut().fold(false, |any, level| std::mem::take(&mut level.cx.is_changed) | any)
+        self.levels
+            .iter_mut()
+            .fold(false, |any, level| std::mem::take(&mut level.cx.is_changed) | any)
     }
 
     /// Notifies the operators of an event at the shard's input.
@@ -248,7 +265,9 @@ impl OperatorChain {
 
     /// Whether the head operator has work that waits for no input.
     pub fn has_background_work(&self) -> bool {
-        self.levels.first().is_some_and(|l| l.operator.has_background_work() && l.cx.scan.allowed_rows != Some(0))
+        self.levels
+            .first()
+            .is_some_and(|l| l.operator.has_background_work() && l.cx.scan.allowed_rows != Some(0))
     }
 
     /// The credit of the backfill at the head.
@@ -297,12 +316,20 @@ impl OperatorChain {
     /// Evicts each operator's cached state down to the fraction `share`. Valid only after a checkpoint was written.
     pub fn evict(&mut self, share: f64, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
         for level in 0..self.levels.len() {
-            self.call(level, ctx, |operator, _| operator.evict((operator.memory_bytes() as f64 * share) as usize))?;
+            self.call(level, ctx, |operator, _| {
+                operator.evict((operator.memory_bytes() as f64 * share) as usize)
+            })?;
         }
         Ok(())
     }
 
-    fn enter(&mut self, level: usize, port: usize, chunk: Chunk, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
+    fn enter(
+        &mut self,
+        level: usize,
+        port: usize,
+        chunk: Chunk,
+        ctx: &mut ShardContext,
+    ) -> Result<(), ShardFailure> {
         let slot = &mut self.levels[level];
         slot.rows_in.increment(chunk.num_rows() as u64);
         add(&slot.stats.rows_in, chunk.num_rows() as u64);
@@ -311,20 +338,27 @@ impl OperatorChain {
         }
         slot.sample = Some(chunk.clone());
         slot.has_emitted = false;
-        if let Some(expansion) = self.expansion.as_mut().filter(|expansion| expansion.is_watched()) {
-            let growth = |level: &ChainLevel| (level.operator.memory_bytes() as u64).saturating_sub(get(&level.stats.state_bytes));
-            if let Err(error) = expansion.note_input(chunk.size_bytes(), chunk.num_rows(), || self.levels.iter().map(growth).sum()) {
+        if let Some(expansion) = self.expansion.as_mut().filter(|expansion| expansion.is_watched())
+        {
+            let growth = |level: &ChainLevel| {
+                (level.operator.memory_bytes() as u64).saturating_sub(get(&level.stats.state_bytes))
+            };
+            if let Err(error) = expansion.note_input(chunk.size_bytes(), chunk.num_rows(), || {
+                self.levels.iter().map(growth).sum()
+            }) {
                 self.is_broken = true;
                 self.levels[level].sample = None;
                 return Err(self.failure(level, error));
             }
         }
         let fails = eddyline_env::failpoint::hit_labelled("actors_operator", &self.job);
-        self.call(
-            level,
-            ctx,
-            |operator, cx| if fails { Err(Error::internal("fail point actors_operator")) } else { operator.push(port, chunk, cx) },
-        )
+        self.call(level, ctx, |operator, cx| {
+            if fails {
+                Err(Error::internal("fail point actors_operator"))
+            } else {
+                operator.push(port, chunk, cx)
+            }
+        })
     }
 
     async fn drain(&mut self, from: usize, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
@@ -336,7 +370,8 @@ impl OperatorChain {
                 OperatorStep::Emit(chunk) => {
                     let slot = &mut self.levels[level];
                     slot.count_output(chunk.num_rows());
-                    if let (true, Some(expansion)) = (slot.expands || slot.is_join, &mut self.expansion)
+                    if let (true, Some(expansion)) =
+                        (slot.expands || slot.is_join, &mut self.expansion)
                         && std::mem::replace(&mut slot.has_emitted, true)
                     {
                         expansion.note_output(chunk.size_bytes(), chunk.num_rows(), slot.is_join);
@@ -371,8 +406,10 @@ impl OperatorChain {
         ctx: &mut ShardContext,
     ) -> Result<(), ShardFailure> {
         // On a remote store, each would otherwise wait for its own round of requests.
-        let answers: Vec<_> = requests.into_iter().map(|request| ctx.reader.answer(request)).collect();
-        let answers = futures::future::try_join_all(answers).await.map_err(|e| self.failure(level, e))?;
+        let answers: Vec<_> =
+            requests.into_iter().map(|request| ctx.reader.answer(request)).collect();
+        let answers =
+            futures::future::try_join_all(answers).await.map_err(|e| self.failure(level, e))?;
         for mut parts in answers {
             while let Some(rows) = parts.next().await {
                 let rows = rows.map_err(|e| self.failure(level, e))?;
@@ -391,7 +428,8 @@ impl OperatorChain {
         call: impl FnOnce(&mut dyn Operator, &mut OpContext) -> Result<T>,
     ) -> Result<T, ShardFailure> {
         let slot = &mut self.levels[level];
-        slot.cx.exceeded_memory_limit = ctx.memory.exceeded().or_else(|| self.expansion.as_ref()?.exceeded());
+        slot.cx.exceeded_memory_limit =
+            ctx.memory.exceeded().or_else(|| self.expansion.as_ref()?.exceeded());
         let start = clock::monotonic_nanos();
         let result = catch_unwind(AssertUnwindSafe(|| call(slot.operator.as_mut(), &mut slot.cx)));
         add(&slot.stats.busy_nanos, clock::monotonic_nanos() - start);
@@ -409,13 +447,20 @@ impl OperatorChain {
     fn failure(&self, level: usize, error: Error) -> ShardFailure {
         let slot = &self.levels[level];
         let sample = match &slot.sample {
-            Some(chunk) if chunk.slice(0, chunk.num_rows().min(SAMPLE_ROWS)).size_bytes() > SAMPLE_BYTES => {
+            Some(chunk)
+                if chunk.slice(0, chunk.num_rows().min(SAMPLE_ROWS)).size_bytes()
+                    > SAMPLE_BYTES =>
+            {
                 format!("\ninput: {} rows", chunk.num_rows())
             }
             Some(chunk) => {
                 let head = chunk.slice(0, chunk.num_rows().min(SAMPLE_ROWS));
                 match arrow::util::pretty::pretty_format_batches(&[head.batch().clone()]) {
-                    Ok(text) => format!("\ninput ({} rows, weights {:?}):\n{text}", chunk.num_rows(), head.weights()),
+                    Ok(text) => format!(
+                        "\ninput ({} rows, weights {:?}):\n{text}",
+                        chunk.num_rows(),
+                        head.weights()
+                    ),
                     Err(_) => format!("\ninput: {} rows", chunk.num_rows()),
                 }
             }

@@ -41,7 +41,12 @@ impl BarrierCollector {
     }
 
     /// Registers an injected barrier. Returns it at once if `shards` is empty and no earlier barrier is pending.
-    pub fn expect(&mut self, injected: Arc<InjectedBarrier>, jobs: Arc<[JobId]>, shards: BTreeSet<ShardId>) -> Vec<CollectedBarrier> {
+    pub fn expect(
+        &mut self,
+        injected: Arc<InjectedBarrier>,
+        jobs: Arc<[JobId]>,
+        shards: BTreeSet<ShardId>,
+    ) -> Vec<CollectedBarrier> {
         self.newest = injected.barrier.epoch;
         self.pending.push_back(UncollectedBarrier { injected, jobs, shards, rows: 0 });
         self.complete()
@@ -75,7 +80,10 @@ impl BarrierCollector {
     fn complete(&mut self) -> Vec<CollectedBarrier> {
         let mut done = Vec::new();
         while !self.failed && self.pending.front().is_some_and(|p| p.shards.is_empty()) {
-            let Some(UncollectedBarrier { injected, jobs, rows, .. }) = self.pending.pop_front() else { break };
+            let Some(UncollectedBarrier { injected, jobs, rows, .. }) = self.pending.pop_front()
+            else {
+                break;
+            };
             done.push(CollectedBarrier { injected, jobs, rows });
         }
         done
@@ -89,8 +97,14 @@ mod tests {
     use eddyline_types::{DomainId, FragmentId};
 
     fn injected(epoch: u64) -> Arc<InjectedBarrier> {
-        let barrier =
-            Barrier { domain: DomainId(1), epoch: Epoch(epoch), prev: Epoch(epoch - 1), term: 1, kind: BarrierKind::Plain, mutation: None };
+        let barrier = Barrier {
+            domain: DomainId(1),
+            epoch: Epoch(epoch),
+            prev: Epoch(epoch - 1),
+            term: 1,
+            kind: BarrierKind::Plain,
+            mutation: None,
+        };
         Arc::new(InjectedBarrier { attempt: 1, barrier, injected_nanos: 0 })
     }
 
@@ -111,7 +125,11 @@ mod tests {
         assert_eq!(epochs(c.passed(Epoch(2), shard(0), 1)), []);
         assert_eq!(epochs(c.passed(Epoch(1), shard(1), 6)), [(1, 11)]);
         assert_eq!(epochs(c.passed(Epoch(2), shard(1), 0)), [(2, 1)]);
-        assert_eq!(epochs(c.expect(injected(3), jobs.clone(), BTreeSet::new())), [(3, 0)], "no shards: nothing to wait for");
+        assert_eq!(
+            epochs(c.expect(injected(3), jobs.clone(), BTreeSet::new())),
+            [(3, 0)],
+            "no shards: nothing to wait for"
+        );
         assert!(c.expect(injected(4), jobs, both()).is_empty());
         assert!(c.fail());
         assert!(!c.fail());

@@ -44,7 +44,11 @@ pub struct CompactionConfig {
 
 impl Default for CompactionConfig {
     fn default() -> Self {
-        CompactionConfig { interval: Duration::from_secs(1), garbage_interval: Duration::from_secs(15), retention: None }
+        CompactionConfig {
+            interval: Duration::from_secs(1),
+            garbage_interval: Duration::from_secs(15),
+            retention: None,
+        }
     }
 }
 
@@ -104,7 +108,11 @@ impl CompactionActor {
         }
         // Runs concurrently: under steady load, compaction may continue for hours and leave much garbage.
         if tick.collect_garbage && !self.is_collecting.swap(true, Ordering::AcqRel) {
-            let (store, lease, running) = (self.store.clone(), self.lease.clone(), RunningFlagGuard(self.is_collecting.clone()));
+            let (store, lease, running) = (
+                self.store.clone(),
+                self.lease.clone(),
+                RunningFlagGuard(self.is_collecting.clone()),
+            );
             spawn::task("garbage", async move {
                 let _running = running;
                 collect_garbage(&store, lease.as_ref()).await;
@@ -149,20 +157,29 @@ async fn compact(store: &Store, lease: &dyn CompactorLease) {
         {
             running.push(run_task(planned, lease, number));
         }
-        if let Some(None | Some(ControlFlow::Break(()))) = clock::timeout(SCHEDULE_INTERVAL, running.next()).await {
+        if let Some(None | Some(ControlFlow::Break(()))) =
+            clock::timeout(SCHEDULE_INTERVAL, running.next()).await
+        {
             return;
         }
     }
 }
 
 /// A task can commit only under the lease that it started with. Breaks at shutdown.
-async fn run_task(planned: PlannedCompaction, lease: &dyn CompactorLease, number: u64) -> ControlFlow<()> {
+async fn run_task(
+    planned: PlannedCompaction,
+    lease: &dyn CompactorLease,
+    number: u64,
+) -> ControlFlow<()> {
     let committed = match planned.run(lease.executor()).await {
         Ok(delta) => lease.commit(number, delta).await,
         Err(error) if error.kind() == ErrorKind::Cancelled => return ControlFlow::Break(()),
         Err(error) => Err(error),
     };
-    if committed.inspect_err(|error| tracing::warn!(%error, "a compaction failed; will retry")).unwrap_or(false) {
+    if committed
+        .inspect_err(|error| tracing::warn!(%error, "a compaction failed; will retry"))
+        .unwrap_or(false)
+    {
         metrics::counter!("eddyline_compactions_total").increment(1);
     } else {
         // Its levels stay claimed meanwhile.
@@ -177,7 +194,11 @@ async fn flush_memtable(store: Store, lease: Arc<dyn CompactorLease>) {
         store.wait_for_flush().await;
         loop {
             if let Some(number) = lease.held() {
-                match store.flush_once(|delta| lease.commit(number, delta)).await.and_then(Option::transpose) {
+                match store
+                    .flush_once(|delta| lease.commit(number, delta))
+                    .await
+                    .and_then(Option::transpose)
+                {
                     Ok(None | Some(true)) => break,
                     Ok(Some(false)) => {}
                     Err(error) => {
@@ -202,14 +223,23 @@ async fn wait_for_next_poll(store: &Store, interval: Duration) {
 
 impl StreamWorker {
     /// Starts compactions in the background, until the returned token is cancelled.
-    pub fn start_compaction(&self, config: CompactionConfig, lease: Arc<dyn CompactorLease>) -> CancellationToken {
-        let (store, is_running, is_collecting) = (self.shard_registry().store().clone(), Arc::default(), Arc::default());
+    pub fn start_compaction(
+        &self,
+        config: CompactionConfig,
+        lease: Arc<dyn CompactorLease>,
+    ) -> CancellationToken {
+        let (store, is_running, is_collecting) =
+            (self.shard_registry().store().clone(), Arc::default(), Arc::default());
         let stop = CancellationToken::new();
-        spawn::task("flush", stop.clone().run_until_cancelled_owned(flush_memtable(store.clone(), lease.clone())));
+        spawn::task(
+            "flush",
+            stop.clone().run_until_cancelled_owned(flush_memtable(store.clone(), lease.clone())),
+        );
         let actor = CompactionActor { store, lease, is_running, is_collecting };
         let deliver: Box<dyn Fn(CompactionTick) + Send> = match self.arbiters() {
             Some(arbiters) => {
-                let address: Addr<CompactionActor> = Actor::start_in_arbiter(arbiters.arbiter(u32::MAX), move |_| actor);
+                let address: Addr<CompactionActor> =
+                    Actor::start_in_arbiter(arbiters.arbiter(u32::MAX), move |_| actor);
                 Box::new(move |tick| post_tick(&address, tick))
             }
             // A simulated node has no arbiters.
@@ -219,13 +249,19 @@ impl StreamWorker {
         let stopped = stop.clone();
         spawn::task("compaction-ticks", async move {
             let mut last_garbage = clock::now();
-            while stopped.run_until_cancelled(wait_for_next_poll(&forgetting, config.interval)).await.is_some() {
+            while stopped
+                .run_until_cancelled(wait_for_next_poll(&forgetting, config.interval))
+                .await
+                .is_some()
+            {
                 let collect_garbage = last_garbage.elapsed() >= config.garbage_interval;
                 if collect_garbage {
                     last_garbage = clock::now();
                 }
                 if let Some(retention) = config.retention {
-                    forgetting.forget_before(Epoch::from_millis(clock::unix_millis().saturating_sub(retention.as_millis() as u64)));
+                    forgetting.forget_before(Epoch::from_millis(
+                        clock::unix_millis().saturating_sub(retention.as_millis() as u64),
+                    ));
                 }
                 deliver(CompactionTick { collect_garbage });
             }

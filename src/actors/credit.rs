@@ -59,7 +59,12 @@ impl CreditPermit {
 
 impl ChannelCredits {
     pub fn new(budget: ChannelBudget) -> Arc<Self> {
-        Arc::new(ChannelCredits { budget, rows: AtomicUsize::new(0), bytes: AtomicUsize::new(0), sender: AtomicWaker::new() })
+        Arc::new(ChannelCredits {
+            budget,
+            rows: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+            sender: AtomicWaker::new(),
+        })
     }
 
     pub fn budget(&self) -> ChannelBudget {
@@ -68,7 +73,9 @@ impl ChannelCredits {
 
     /// A permit, if less than the budget is in flight. Only the channel's sender may call it.
     pub fn try_take(self: &Arc<Self>, rows: usize, bytes: usize) -> Option<CreditPermit> {
-        if self.rows.load(Ordering::Acquire) >= self.budget.rows || self.bytes.load(Ordering::Acquire) >= self.budget.bytes {
+        if self.rows.load(Ordering::Acquire) >= self.budget.rows
+            || self.bytes.load(Ordering::Acquire) >= self.budget.bytes
+        {
             return None;
         }
         // Others only subtract, so the check above still holds.

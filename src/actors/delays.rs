@@ -30,7 +30,10 @@ pub(crate) struct WatermarkTimes {
 impl WatermarkTimes {
     pub fn update(&mut self, before: &WatermarkStatus, now: &WatermarkStatus, has_rows: bool) {
         let time = clock::unix_millis();
-        if self.changed == 0 || (now.time, &now.label, now.holder.is_some()) != (before.time, &before.label, before.holder.is_some()) {
+        if self.changed == 0
+            || (now.time, &now.label, now.holder.is_some())
+                != (before.time, &before.label, before.holder.is_some())
+        {
             *self = WatermarkTimes { changed: time, rows: None };
         } else if has_rows {
             self.rows.get_or_insert((time, time)).1 = time;
@@ -39,22 +42,40 @@ impl WatermarkTimes {
 }
 
 /// An input is late for as long as its own rows, or the job's other inputs, have gone on without its watermark. An idle one is not.
-fn watermark_delays(catalog: &Catalog, job: JobId, all: &[(WatermarkStatus, WatermarkTimes)]) -> Vec<StageDelay> {
+fn watermark_delays(
+    catalog: &Catalog,
+    job: JobId,
+    all: &[(WatermarkStatus, WatermarkTimes)],
+) -> Vec<StageDelay> {
     // A date, a counter or a window's bound may stand still for long.
     let is_declared_timestamp = |label: &WatermarkLabel| {
-        let relation = catalog.relations.get(&label.relation).filter(|relation| relation.time.watermark.is_some());
+        let relation = catalog
+            .relations
+            .get(&label.relation)
+            .filter(|relation| relation.time.watermark.is_some());
         relation
             .and_then(|relation| relation.columns.get(label.column))
             .is_some_and(|column| matches!(column.data_type, DataType::Timestamp(..)))
     };
-    let active = all.iter().filter_map(|(status, times)| Some((&status.label, status.holder.as_ref()?.relation, times)));
+    let active = all.iter().filter_map(|(status, times)| {
+        Some((&status.label, status.holder.as_ref()?.relation, times))
+    });
     let inputs = active.clone().filter(|(label, ..)| is_declared_timestamp(label));
     let delay = |(_, holder, times): (_, _, &WatermarkTimes)| {
-        let holds_output = active.clone().any(|(label, other, _)| label.relation == job.into() && other == holder);
-        let others =
-            inputs.clone().filter(|(_, other, _)| holds_output && *other != holder).map(|(.., other)| (times.changed, other.changed));
-        let (first, last) = others.chain(times.rows).filter(|(first, last)| first < last).max_by_key(|(first, last)| last - first)?;
-        Some(StageDelay { waiting_since_ms: Some(first), ..StageDelay::new(job, DelayStage::Watermark, holder, last) })
+        let holds_output =
+            active.clone().any(|(label, other, _)| label.relation == job.into() && other == holder);
+        let others = inputs
+            .clone()
+            .filter(|(_, other, _)| holds_output && *other != holder)
+            .map(|(.., other)| (times.changed, other.changed));
+        let (first, last) = others
+            .chain(times.rows)
+            .filter(|(first, last)| first < last)
+            .max_by_key(|(first, last)| last - first)?;
+        Some(StageDelay {
+            waiting_since_ms: Some(first),
+            ..StageDelay::new(job, DelayStage::Watermark, holder, last)
+        })
     };
     inputs.clone().filter_map(delay).collect()
 }
@@ -67,12 +88,23 @@ impl StreamWorker {
         let registry = self.shard_registry().entries();
         let now = clock::unix_millis();
         let mut delays = Vec::new();
-        for (job, shard) in registry.fragments.values().flat_map(|fragment| fragment.shards.iter().map(|shard| (fragment.job, shard))) {
-            let waiting = |stage, relation, waiting_since_ms| StageDelay { waiting_since_ms, ..StageDelay::new(job, stage, relation, now) };
+        for (job, shard) in registry
+            .fragments
+            .values()
+            .flat_map(|fragment| fragment.shards.iter().map(|shard| (fragment.job, shard)))
+        {
+            let waiting = |stage, relation, waiting_since_ms| StageDelay {
+                waiting_since_ms,
+                ..StageDelay::new(job, stage, relation, now)
+            };
             if let Some((source, stats)) = &shard.source {
                 let times = *stats.times.lock();
                 let delay = waiting(DelayStage::Source, *source, times.unread_since);
-                delays.push(StageDelay { blocked_since_ms: times.blocked_since, is_lower_bound: !times.has_worked, ..delay });
+                delays.push(StageDelay {
+                    blocked_since_ms: times.blocked_since,
+                    is_lower_bound: !times.has_worked,
+                    ..delay
+                });
             }
             if let Some(sink) = &shard.sink {
                 let delay = waiting(DelayStage::Sink, job.into(), sink.handover.waiting_since());
@@ -95,13 +127,16 @@ impl StreamWorker {
                 });
             }
             for operator in &shard.stats.operators {
-                for (status, times) in operator.watermarks.lock().iter().zip(&operator.watermark_times.lock().1) {
+                for (status, times) in
+                    operator.watermarks.lock().iter().zip(&operator.watermark_times.lock().1)
+                {
                     watermarks.entry(job).or_default().push((status.clone(), *times));
                 }
             }
         }
         drop(registry);
-        delays.extend(watermarks.iter().flat_map(|(job, all)| watermark_delays(&catalog, *job, all)));
+        delays
+            .extend(watermarks.iter().flat_map(|(job, all)| watermark_delays(&catalog, *job, all)));
         delays
     }
 }

@@ -37,7 +37,8 @@ fn failure(error: Error) -> ShardFailure {
 
 impl ShardDifference {
     pub fn of(build: &BuildJob, fragment: &Fragment, vnodes: Range<VNode>) -> Option<Box<Self>> {
-        let difference = build.differences.iter().find(|difference| difference.fragment == fragment.id)?.clone();
+        let difference =
+            build.differences.iter().find(|difference| difference.fragment == fragment.id)?.clone();
         let FragmentHead::IndexJoin(join) = &fragment.head else {
             let takes_part = difference.is_partitioned || vnodes.start == 0;
             return takes_part.then(|| {
@@ -80,17 +81,26 @@ impl ShardDifference {
         ctx: &mut ShardContext,
     ) -> Result<Option<Box<Self>>, ShardFailure> {
         let snapshot = ctx.reader.store().snapshot();
-        let mut tables = TableDifference::of_committed(&snapshot, &self.difference.sides).map_err(failure)?;
+        let mut tables =
+            TableDifference::of_committed(&snapshot, &self.difference.sides).map_err(failure)?;
         if !self.difference.is_partitioned || self.hashed.is_some() {
             return self.push(tables, chain, ctx).await.map(|_| None);
         }
         let part_bytes = part_bytes.filter(|_| self.difference.is_divisible).unwrap_or(usize::MAX);
-        let sizes = self.difference.sides.iter().map(|side| snapshot.version().estimated_memory(side.table));
+        let sizes = self
+            .difference
+            .sides
+            .iter()
+            .map(|side| snapshot.version().estimated_memory(side.table));
         let vnode_bytes = sizes.sum::<usize>() / vnode::VNODE_COUNT;
         let mut pushed = 0;
         for _ in 0..MAX_RANGES {
-            let end = self.vnodes.start + (part_bytes / vnode_bytes.max(1)).max(1).min(self.vnodes.len()) as VNode;
-            tables.range = (Bound::Included(self.vnodes.start.to_be_bytes().into()), Bound::Excluded(end.to_be_bytes().into()));
+            let end = self.vnodes.start
+                + (part_bytes / vnode_bytes.max(1)).max(1).min(self.vnodes.len()) as VNode;
+            tables.range = (
+                Bound::Included(self.vnodes.start.to_be_bytes().into()),
+                Bound::Excluded(end.to_be_bytes().into()),
+            );
             pushed += self.push(tables.clone(), chain, ctx).await?;
             self.vnodes.start = end;
             if self.vnodes.is_empty() {
@@ -107,7 +117,12 @@ impl ShardDifference {
     }
 
     /// Returns the size of the changes.
-    async fn push(&self, tables: TableDifference, chain: &mut OperatorChain, ctx: &mut ShardContext) -> Result<usize, ShardFailure> {
+    async fn push(
+        &self,
+        tables: TableDifference,
+        chain: &mut OperatorChain,
+        ctx: &mut ShardContext,
+    ) -> Result<usize, ShardFailure> {
         let mut bytes = 0;
         let mut changes = ctx.reader.ahead("input-difference", tables.changes());
         // A backfill operator takes all columns of its table, so the rows enter behind it.
@@ -124,11 +139,16 @@ impl ShardDifference {
 
     fn own_rows(&self, chunk: &Chunk) -> Result<Chunk> {
         if !self.difference.accepted.allows(chunk.weights()) {
-            return Err(Error::user(SqlState::SERIALIZATION_FAILURE, "the replacement changes rows that a dependent treats as final"));
+            return Err(Error::user(
+                SqlState::SERIALIZATION_FAILURE,
+                "the replacement changes rows that a dependent treats as final",
+            ));
         }
         let chunk = chunk.with_columns(self.schema.clone(), chunk.batch().columns().to_vec())?;
         let Some(hashed) = &self.hashed else { return Ok(chunk) };
         let vnodes = vnode::of_columns(chunk.batch().project(hashed)?.columns(), chunk.num_rows())?;
-        chunk.filter(&BooleanArray::from_iter(vnodes.iter().map(|vnode| Some(self.vnodes.contains(vnode)))))
+        chunk.filter(&BooleanArray::from_iter(
+            vnodes.iter().map(|vnode| Some(self.vnodes.contains(vnode))),
+        ))
     }
 }

@@ -27,7 +27,12 @@ const TARGET_BYTES: usize = 1 << 20;
 /// Whether shard `from` of `senders` has a channel to shard `to` of `receivers`. Every receiver has at least one channel, or it would see no barrier.
 pub fn is_connected(dispatch: &Dispatch, from: u32, senders: u32, to: u32, receivers: u32) -> bool {
     match dispatch {
-        Dispatch::Hash(_) | Dispatch::Broadcast | Dispatch::Single | Dispatch::Addressed | Dispatch::Local | Dispatch::Watermarks => true,
+        Dispatch::Hash(_)
+        | Dispatch::Broadcast
+        | Dispatch::Single
+        | Dispatch::Addressed
+        | Dispatch::Local
+        | Dispatch::Watermarks => true,
         Dispatch::NoShuffle | Dispatch::Barriers => from == to,
         Dispatch::Forward => from % receivers == to || to % senders == from,
     }
@@ -48,8 +53,21 @@ pub struct ChannelSender {
 
 impl ChannelSender {
     /// A channel with nothing pending.
-    pub fn new(shard: u32, channel: u32, to: Arc<dyn ShardAddress>, credits: Arc<ChannelCredits>) -> Self {
-        ChannelSender { shard, channel, to, credits, pending: Vec::new(), pending_rows: 0, pending_bytes: 0 }
+    pub fn new(
+        shard: u32,
+        channel: u32,
+        to: Arc<dyn ShardAddress>,
+        credits: Arc<ChannelCredits>,
+    ) -> Self {
+        ChannelSender {
+            shard,
+            channel,
+            to,
+            credits,
+            pending: Vec::new(),
+            pending_rows: 0,
+            pending_bytes: 0,
+        }
     }
 
     fn add(&mut self, chunk: Chunk) {
@@ -91,13 +109,15 @@ impl EdgeDispatcher {
         if matches!(edge.dispatch, Dispatch::Forward | Dispatch::Local) {
             channel_senders.sort_by_key(|o| o.shard != from % receivers);
         }
-        let columns = (!edge.columns.iter().copied().eq(0..schema.fields().len())).then(|| edge.columns.clone());
+        let columns = (!edge.columns.iter().copied().eq(0..schema.fields().len()))
+            .then(|| edge.columns.clone());
         let schema = match &columns {
             Some(columns) => nullable(&schema.project(columns)?),
             None => nullable(schema),
         };
         let shards = channel_senders.len() as u32;
-        let sender_of_vnode = (0..vnode::VNODE_COUNT).map(|v| vnode::shard_of(v as u16, shards) as u16).collect();
+        let sender_of_vnode =
+            (0..vnode::VNODE_COUNT).map(|v| vnode::shard_of(v as u16, shards) as u16).collect();
         Ok(EdgeDispatcher { edge, job, columns, schema, channel_senders, sender_of_vnode })
     }
 
@@ -112,7 +132,10 @@ impl EdgeDispatcher {
         };
         match &self.edge.dispatch {
             Dispatch::Hash(columns) if self.channel_senders.len() > 1 => {
-                let rows = chunk.num_rows() - usize::from(chunk.weights().and_then(<[i64]>::last) == Some(&action::TRUNCATE));
+                let rows = chunk.num_rows()
+                    - usize::from(
+                        chunk.weights().and_then(<[i64]>::last) == Some(&action::TRUNCATE),
+                    );
                 let truncate = (rows < chunk.num_rows()).then(|| chunk.slice(rows, 1));
                 let chunk = if truncate.is_some() { chunk.slice(0, rows) } else { chunk };
                 let columns: Vec<_> = columns.iter().map(|c| chunk.column(*c).clone()).collect();
@@ -123,7 +146,10 @@ impl EdgeDispatcher {
                 Ok(())
             }
             Dispatch::Addressed => {
-                let own = arrow::compute::kernels::cmp::eq(chunk.column(0), &arrow::array::Int64Array::new_scalar(self.job.0.into()))?;
+                let own = arrow::compute::kernels::cmp::eq(
+                    chunk.column(0),
+                    &arrow::array::Int64Array::new_scalar(self.job.0.into()),
+                )?;
                 if own.true_count() > 0 {
                     self.channel_senders[0].add(chunk.filter(&own)?);
                 }
@@ -210,7 +236,8 @@ impl ShardOutputs {
 
     /// Whether any rows are buffered.
     pub fn has_pending(&self) -> bool {
-        self.may_have_pending && self.edges.iter().any(|e| e.channel_senders.iter().any(|o| o.pending_rows > 0))
+        self.may_have_pending
+            && self.edges.iter().any(|e| e.channel_senders.iter().any(|o| o.pending_rows > 0))
     }
 
     /// Sends all buffered rows.
@@ -224,7 +251,9 @@ impl ShardOutputs {
         for edge in &mut self.edges {
             for channel_sender in &mut edge.channel_senders {
                 let at_least = at_least.min(channel_sender.credits.budget().rows);
-                if channel_sender.pending_rows < at_least.max(1) && channel_sender.pending_bytes < TARGET_BYTES {
+                if channel_sender.pending_rows < at_least.max(1)
+                    && channel_sender.pending_bytes < TARGET_BYTES
+                {
                     continue;
                 }
                 let chunk = Chunk::concat(&edge.schema, &channel_sender.pending)?;
@@ -242,9 +271,10 @@ impl ShardOutputs {
                     }
                 };
                 self.rows += rows as u64;
-                channel_sender
-                    .to
-                    .post(MailboxMessage::Deliver { channel: channel_sender.channel, message: ChannelMessage::Chunk(chunk, permit) });
+                channel_sender.to.post(MailboxMessage::Deliver {
+                    channel: channel_sender.channel,
+                    message: ChannelMessage::Chunk(chunk, permit),
+                });
             }
         }
         Ok(())
@@ -266,9 +296,18 @@ impl ShardOutputs {
 
     fn post_barrier(&self, edges: &[EdgeDispatcher], injected: &Arc<InjectedBarrier>) {
         assert!(!self.has_pending(), "rows of an epoch must leave before its barrier");
-        let post = |sender: &ChannelSender, message| sender.to.post(MailboxMessage::Deliver { channel: sender.channel, message });
-        let with_watermarks = edges.iter().filter(|e| !self.watermarks.is_empty() && e.edge.dispatch != Dispatch::Barriers);
-        with_watermarks.flat_map(|e| &e.channel_senders).for_each(|to| post(to, ChannelMessage::Watermarks(self.watermarks.clone())));
-        edges.iter().flat_map(|e| &e.channel_senders).for_each(|to| post(to, ChannelMessage::Barrier(injected.clone())));
+        let post = |sender: &ChannelSender, message| {
+            sender.to.post(MailboxMessage::Deliver { channel: sender.channel, message })
+        };
+        let with_watermarks = edges
+            .iter()
+            .filter(|e| !self.watermarks.is_empty() && e.edge.dispatch != Dispatch::Barriers);
+        with_watermarks
+            .flat_map(|e| &e.channel_senders)
+            .for_each(|to| post(to, ChannelMessage::Watermarks(self.watermarks.clone())));
+        edges
+            .iter()
+            .flat_map(|e| &e.channel_senders)
+            .for_each(|to| post(to, ChannelMessage::Barrier(injected.clone())));
     }
 }

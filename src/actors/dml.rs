@@ -41,7 +41,13 @@ impl DmlQueue {
     pub fn new(bytes: usize, widths: (usize, usize), generation: u64) -> Arc<Self> {
         let capacity_kib = (bytes / 1024).clamp(1, u32::MAX as usize >> 4) as u32;
         let capacity = Arc::new(Semaphore::new(capacity_kib as usize));
-        Arc::new(DmlQueue { released: Mutex::default(), capacity, capacity_kib, widths, generation })
+        Arc::new(DmlQueue {
+            released: Mutex::default(),
+            capacity,
+            capacity_kib,
+            widths,
+            generation,
+        })
     }
 
     /// Checks that the changes match the table, which may have been altered since they were computed.
@@ -49,17 +55,24 @@ impl DmlQueue {
         if changes.generation.is_some_and(|generation| generation != self.generation) {
             return Err(restarted());
         }
-        let has = |chunks: &[Chunk], width: usize| chunks.iter().all(|c| c.batch().num_columns() == width);
+        let has = |chunks: &[Chunk], width: usize| {
+            chunks.iter().all(|c| c.batch().num_columns() == width)
+        };
         if has(&changes.inserts, self.widths.0) && has(&changes.changes, self.widths.1) {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "the table was altered concurrently")
-            .with_hint("Run the statement again."))
+        Err(Error::new(
+            ErrorKind::Conflict,
+            SqlState::SERIALIZATION_FAILURE,
+            "the table was altered concurrently",
+        )
+        .with_hint("Run the statement again."))
     }
 
     /// Waits while the queue is full, up to the caller's statement timeout.
     async fn reserve(&self, changes: &DmlChanges) -> Result<OwnedSemaphorePermit> {
-        let bytes: usize = changes.inserts.iter().chain(&changes.changes).map(|c| c.size_bytes()).sum();
+        let bytes: usize =
+            changes.inserts.iter().chain(&changes.changes).map(|c| c.size_bytes()).sum();
         let kib = (bytes / 1024 + 1).min(self.capacity_kib as usize) as u32;
         self.capacity.clone().acquire_many_owned(kib).await.map_err(|_| restarted())
     }
@@ -67,7 +80,9 @@ impl DmlQueue {
     /// The statements that precede a barrier.
     pub fn take(&self, barrier: Epoch) -> Vec<QueuedDml> {
         let mut released = self.released.lock();
-        std::iter::from_fn(|| released.pop_front_if(|(epoch, _)| *epoch <= barrier)).map(|(_, statement)| statement).collect()
+        std::iter::from_fn(|| released.pop_front_if(|(epoch, _)| *epoch <= barrier))
+            .map(|(_, statement)| statement)
+            .collect()
     }
 
     /// Fails all statements that the shard has not taken.
@@ -79,12 +94,15 @@ impl DmlQueue {
 
 fn restarted() -> Error {
     let message = "the table's job was restarted before the statement's epoch was complete";
-    Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message).with_hint("The statement had no effect. Run it again.")
+    Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message)
+        .with_hint("The statement had no effect. Run it again.")
 }
 
 fn domain_split() -> Error {
-    let message = "could not serialize access: the transaction's tables are no longer in one domain";
-    Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, message).with_hint("Run the transaction again.")
+    let message =
+        "could not serialize access: the transaction's tables are no longer in one domain";
+    Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, message)
+        .with_hint("Run the transaction again.")
 }
 
 /// A transaction that waits for its barrier.
@@ -97,7 +115,8 @@ impl PendingWrite {
 
     fn needs_checkpoint(&self) -> bool {
         let changes = || self.0.iter().map(|(.., statement)| &statement.changes);
-        let rows: usize = changes().flat_map(|c| c.inserts.iter().chain(&c.changes)).map(Chunk::num_rows).sum();
+        let rows: usize =
+            changes().flat_map(|c| c.inserts.iter().chain(&c.changes)).map(Chunk::num_rows).sum();
         rows < BULK_ROWS && changes().all(|changes| !changes.is_asynchronous)
     }
 }
@@ -114,24 +133,40 @@ impl RegistryEntries {
     /// Continues the tenure of a table that is built here, unless it may have committed on another node.
     pub(crate) fn note_tenure(&mut self, build: &BuildJob, catalog: &Catalog) {
         if self.tenures.len() > 2 * catalog.jobs.len() {
-            self.tenures.retain(|job, _| catalog.jobs.contains_key(job) || self.jobs.contains_key(job));
+            self.tenures
+                .retain(|job, _| catalog.jobs.contains_key(job) || self.jobs.contains_key(job));
         }
-        let continues = |old: &&WriteTenure| build.generation <= old.last_generation + 1 || build.state_epoch <= old.last_barrier;
-        let first_generation = self.tenures.get(&build.job.id).filter(continues).map_or(build.generation, |old| old.first_generation);
-        self.tenures
-            .insert(build.job.id, WriteTenure { first_generation, last_generation: build.generation, last_barrier: build.state_epoch });
+        let continues = |old: &&WriteTenure| {
+            build.generation <= old.last_generation + 1 || build.state_epoch <= old.last_barrier
+        };
+        let first_generation = self
+            .tenures
+            .get(&build.job.id)
+            .filter(continues)
+            .map_or(build.generation, |old| old.first_generation);
+        self.tenures.insert(
+            build.job.id,
+            WriteTenure {
+                first_generation,
+                last_generation: build.generation,
+                last_barrier: build.state_epoch,
+            },
+        );
     }
 
     /// Releases the writes whose tables all pass a barrier. Returns those that it reaches only in part, or before their shards have started.
     pub(crate) fn release_writes(&mut self, jobs: &[JobId], barrier: Epoch) -> Vec<PendingWrite> {
         let passes = |job: JobId| jobs.binary_search(&job).is_ok();
-        let has_started = |job: JobId| self.jobs.get(&job).is_some_and(|entry| entry.last_barrier > Epoch::ZERO);
+        let has_started =
+            |job: JobId| self.jobs.get(&job).is_some_and(|entry| entry.last_barrier > Epoch::ZERO);
         let mut deferred = Vec::new();
         for write in self.writes.extract_if(.., |write| write.jobs().any(passes)) {
             if !write.jobs().all(|job| passes(job) && has_started(job)) {
                 deferred.push(write);
             } else if write.0.iter().all(|(.., statement)| !statement.reply.is_closed()) {
-                write.0.into_iter().for_each(|(_, queue, statement)| queue.released.lock().push_back((barrier, statement)));
+                write.0.into_iter().for_each(|(_, queue, statement)| {
+                    queue.released.lock().push_back((barrier, statement))
+                });
             }
         }
         deferred
@@ -169,12 +204,24 @@ impl ShardRegistry {
         let mut entries: Vec<_> = write.jobs().filter_map(|job| registry.jobs.get(&job)).collect();
         // A leader of an earlier release wakes only the first job, which must be one that the last barrier has missed.
         entries.sort_by_key(|entry| entry.last_barrier);
-        let Some(newest) = entries.last().filter(|_| write.0.iter().all(|(_, queue, _)| !queue.capacity.is_closed())) else { return };
+        let Some(newest) = entries
+            .last()
+            .filter(|_| write.0.iter().all(|(_, queue, _)| !queue.capacity.is_closed()))
+        else {
+            return;
+        };
         if entries.iter().any(|entry| entry.domain != newest.domain) {
-            return write.0.into_iter().for_each(|(.., statement)| drop(statement.reply.send(Err(domain_split()))));
+            return write
+                .0
+                .into_iter()
+                .for_each(|(.., statement)| drop(statement.reply.send(Err(domain_split()))));
         }
         let jobs = entries.iter().map(|entry| entry.job.id).collect();
-        self.report(ExecutorEvent::Write { jobs, after: newest.last_barrier, needs_checkpoint: write.needs_checkpoint() });
+        self.report(ExecutorEvent::Write {
+            jobs,
+            after: newest.last_barrier,
+            needs_checkpoint: write.needs_checkpoint(),
+        });
         registry.writes.push(write);
     }
 
@@ -184,7 +231,10 @@ impl ShardRegistry {
         let look_up = || {
             let registry = self.entries();
             let entry = registry.jobs.get(&relation.into()).filter(|entry| entry.is_built)?;
-            Some((entry.dml.clone()?, entry.job.graph.tables.iter().map(|table| table.id).collect()))
+            Some((
+                entry.dml.clone()?,
+                entry.job.graph.tables.iter().map(|table| table.id).collect(),
+            ))
         };
         let find = async {
             loop {

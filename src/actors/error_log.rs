@@ -4,7 +4,10 @@
 //! The id is a hash of the shard's operator and of what failed, so equal failures of one epoch are one record.
 //! Late rows are data: each is kept, and they are numbered.
 
-use arrow::array::{ArrayRef, BinaryBuilder, Int32Array, Int64Array, Int64Builder, RecordBatch, StringBuilder, TimestampMicrosecondArray};
+use arrow::array::{
+    ArrayRef, BinaryBuilder, Int32Array, Int64Array, Int64Builder, RecordBatch, StringBuilder,
+    TimestampMicrosecondArray,
+};
 use arrow::compute;
 use eddyline_env::clock;
 use eddyline_protocol::TableWrite;
@@ -40,7 +43,10 @@ impl ErrorLog {
         for record in records.drain(..) {
             if [error_record::LATE, error_record::FUTURE].contains(&record.kind.as_str()) {
                 self.set_aside += 1;
-                self.records.insert((operator.clone(), i64::from(self.shard) << 40 | self.set_aside as i64), record);
+                self.records.insert(
+                    (operator.clone(), i64::from(self.shard) << 40 | self.set_aside as i64),
+                    record,
+                );
                 continue;
             }
             self.total += 1;
@@ -61,8 +67,16 @@ impl ErrorLog {
     /// The epoch's records as a write to the errors table; the log is empty afterwards.
     pub fn seal(&mut self, epoch: Epoch) -> Result<Option<TableWrite>> {
         if self.surplus > 0 {
-            let message = format!("{} more records of this shard and epoch were counted but not kept", self.surplus);
-            let record = ErrorRecord { kind: "surplus".into(), sqlstate: "54000".into(), message, ..ErrorRecord::default() };
+            let message = format!(
+                "{} more records of this shard and epoch were counted but not kept",
+                self.surplus
+            );
+            let record = ErrorRecord {
+                kind: "surplus".into(),
+                sqlstate: "54000".into(),
+                message,
+                ..ErrorRecord::default()
+            };
             let operator: Arc<str> = "ErrorLog".into();
             let id = self.id_of(&operator, &record);
             self.records.insert((operator, id), record);
@@ -95,7 +109,11 @@ impl ErrorLog {
         hash.digest() as i64
     }
 
-    fn batch(&self, records: BTreeMap<(Arc<str>, i64), ErrorRecord>, epoch: Epoch) -> Result<RecordBatch> {
+    fn batch(
+        &self,
+        records: BTreeMap<(Arc<str>, i64), ErrorRecord>,
+        epoch: Epoch,
+    ) -> Result<RecordBatch> {
         let count = records.len();
         let mut ids = Int64Builder::with_capacity(count);
         let mut payloads = BinaryBuilder::new();
@@ -114,7 +132,8 @@ impl ErrorLog {
         }
         let [operators, kinds, expressions, positions, rows, sqlstates, messages] =
             texts.each_mut().map(|t| Arc::new(t.finish()) as ArrayRef);
-        let times = TimestampMicrosecondArray::from(vec![clock::unix_micros() as i64; count]).with_timezone("UTC");
+        let times = TimestampMicrosecondArray::from(vec![clock::unix_micros() as i64; count])
+            .with_timezone("UTC");
         let columns: Vec<ArrayRef> = vec![
             Arc::new(ids.finish()),
             Arc::new(times),
@@ -134,15 +153,29 @@ impl ErrorLog {
 }
 
 /// Rows of a table as a write, with their keys in ascending order.
-pub fn sorted_write(table: &TableDesc, rows: RecordBatch, tombstones: Option<arrow::array::BooleanArray>) -> Result<TableWrite> {
-    let columns: Vec<ArrayRef> = table.key_columns().into_iter().map(|c| rows.column(c).clone()).collect();
+pub fn sorted_write(
+    table: &TableDesc,
+    rows: RecordBatch,
+    tombstones: Option<arrow::array::BooleanArray>,
+) -> Result<TableWrite> {
+    let columns: Vec<ArrayRef> =
+        table.key_columns().into_iter().map(|c| rows.column(c).clone()).collect();
     let keys = table.key_codec()?.encode(&columns, rows.num_rows())?;
     let order = compute::sort_to_indices(&keys, None, None)?;
     let keys = compute::take(&keys, &order, None)?;
-    let keys = keys.as_any().downcast_ref().cloned().ok_or_else(|| Error::internal("take keeps the type"))?;
+    let keys = keys
+        .as_any()
+        .downcast_ref()
+        .cloned()
+        .ok_or_else(|| Error::internal("take keeps the type"))?;
     let tombstones = match tombstones {
         Some(t) => compute::take(&t, &order, None)?.as_any().downcast_ref().cloned(),
         None => None,
     };
-    Ok(TableWrite { table: table.id, keys, rows: compute::take_record_batch(&rows, &order)?, tombstones })
+    Ok(TableWrite {
+        table: table.id,
+        keys,
+        rows: compute::take_record_batch(&rows, &order)?,
+        tombstones,
+    })
 }

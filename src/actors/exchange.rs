@@ -91,7 +91,10 @@ impl ShardAddress for RemoteShard {
         if self.link.queue.send((self.address, channel, message)).is_err()
             && let Some(shard_registry) = self.shard_registry.upgrade()
         {
-            shard_registry.failed(self.job, &link_failure(Error::unavailable("connection to a compute node was lost")));
+            shard_registry.failed(
+                self.job,
+                &link_failure(Error::unavailable("connection to a compute node was lost")),
+            );
         }
     }
 }
@@ -128,20 +131,35 @@ impl RemoteExchange {
         address: RemoteShardId,
     ) -> Result<Arc<dyn ShardAddress>> {
         let mut links = self.links.lock();
-        let joins = |link: &&Arc<ExchangeLink>| link.jobs.lock().as_mut().map(|jobs| *jobs.entry(job).or_default() += 1).is_some();
+        let joins = |link: &&Arc<ExchangeLink>| {
+            link.jobs.lock().as_mut().map(|jobs| *jobs.entry(job).or_default() += 1).is_some()
+        };
         let usable = links.get(&node).filter(joins).cloned();
         let link = match usable {
             Some(link) => link,
             None => {
-                let peer = self.directory.peer(node).ok_or_else(|| Error::unavailable(format!("address of node {node} is unknown")))?;
+                let peer = self.directory.peer(node).ok_or_else(|| {
+                    Error::unavailable(format!("address of node {node} is unknown"))
+                })?;
                 let (queue, messages) = mpsc::unbounded_channel();
-                let link = Arc::new(ExchangeLink { queue, jobs: Mutex::new(Some(BTreeMap::from([(job, 1)]))) });
-                spawn::task("exchange", run(Arc::downgrade(&link), Arc::downgrade(shard_registry), peer, messages));
+                let link = Arc::new(ExchangeLink {
+                    queue,
+                    jobs: Mutex::new(Some(BTreeMap::from([(job, 1)]))),
+                });
+                spawn::task(
+                    "exchange",
+                    run(Arc::downgrade(&link), Arc::downgrade(shard_registry), peer, messages),
+                );
                 links.insert(node, link.clone());
                 link
             }
         };
-        Ok(Arc::new(RemoteShard { link, shard_registry: Arc::downgrade(shard_registry), job, address }))
+        Ok(Arc::new(RemoteShard {
+            link,
+            shard_registry: Arc::downgrade(shard_registry),
+            job,
+            address,
+        }))
     }
 }
 
@@ -161,7 +179,10 @@ async fn run(
     }
 }
 
-async fn forward_messages(peer: RpcPeer, mut messages: mpsc::UnboundedReceiver<(RemoteShardId, u32, ChannelMessage)>) -> Result<()> {
+async fn forward_messages(
+    peer: RpcPeer,
+    mut messages: mpsc::UnboundedReceiver<(RemoteShardId, u32, ChannelMessage)>,
+) -> Result<()> {
     let connection = clock::timeout(OPEN_TIMEOUT, peer.connection())
         .await
         .unwrap_or_else(|| Err(Error::unavailable("timed out waiting for a response")))?;
@@ -190,21 +211,31 @@ async fn forward_messages(peer: RpcPeer, mut messages: mpsc::UnboundedReceiver<(
                     write(&sending, &ExchangeHeader::Chunk { to, channel, number }, &rows).await?;
                 }
                 ChannelMessage::Watermarks(watermarks) => {
-                    let watermarks = watermarks.iter().map(|watermark| watermark.for_codec(peer_codec)).collect();
-                    write(&sending, &ExchangeHeader::Watermarks { to, channel, watermarks }, &[]).await?;
+                    let watermarks = watermarks
+                        .iter()
+                        .map(|watermark| watermark.for_codec(peer_codec))
+                        .collect();
+                    write(&sending, &ExchangeHeader::Watermarks { to, channel, watermarks }, &[])
+                        .await?;
                 }
                 ChannelMessage::Barrier(injected) => {
                     let mut all = vec![(to, channel)];
                     while let Ok((to, channel, message)) = messages.try_recv() {
                         match message {
-                            ChannelMessage::Barrier(same) if Arc::ptr_eq(&same, &injected) => all.push((to, channel)),
+                            ChannelMessage::Barrier(same) if Arc::ptr_eq(&same, &injected) => {
+                                all.push((to, channel))
+                            }
                             other => {
                                 next = Some((to, channel, other));
                                 break;
                             }
                         }
                     }
-                    let header = ExchangeHeader::Barrier { to: all, attempt: injected.attempt, barrier: injected.barrier.clone() };
+                    let header = ExchangeHeader::Barrier {
+                        to: all,
+                        attempt: injected.attempt,
+                        barrier: injected.barrier.clone(),
+                    };
                     write(&sending, &header, &[]).await?;
                 }
             }
@@ -229,7 +260,10 @@ async fn forward_messages(peer: RpcPeer, mut messages: mpsc::UnboundedReceiver<(
 }
 
 /// Serves a link that another node has opened: hands its messages to the shards here.
-pub(crate) async fn serve(shard_registry: &Arc<ShardRegistry>, stream: &mut RpcStream) -> Result<()> {
+pub(crate) async fn serve(
+    shard_registry: &Arc<ShardRegistry>,
+    stream: &mut RpcStream,
+) -> Result<()> {
     let (sending, mut receiving) = stream.split();
     let (acks, mut consumed) = mpsc::unbounded_channel();
     let receive = async {
@@ -244,18 +278,30 @@ pub(crate) async fn serve(shard_registry: &Arc<ShardRegistry>, stream: &mut RpcS
                     post.post(MailboxMessage::Deliver { channel, message });
                 }
                 ExchangeHeader::Barrier { to, attempt, barrier } => {
-                    let injected = Arc::new(InjectedBarrier { attempt, barrier, injected_nanos: clock::monotonic_nanos() });
+                    let injected = Arc::new(InjectedBarrier {
+                        attempt,
+                        barrier,
+                        injected_nanos: clock::monotonic_nanos(),
+                    });
                     for (to, channel) in to {
                         if let Some(post) = mailbox(to) {
-                            post.post(MailboxMessage::Deliver { channel, message: ChannelMessage::Barrier(injected.clone()) });
+                            post.post(MailboxMessage::Deliver {
+                                channel,
+                                message: ChannelMessage::Barrier(injected.clone()),
+                            });
                         }
                     }
                 }
                 ExchangeHeader::Watermarks { to, channel, watermarks } => {
                     let Some(post) = mailbox(to) else { continue };
-                    post.post(MailboxMessage::Deliver { channel, message: ChannelMessage::Watermarks(watermarks.into()) });
+                    post.post(MailboxMessage::Deliver {
+                        channel,
+                        message: ChannelMessage::Watermarks(watermarks.into()),
+                    });
                 }
-                ExchangeHeader::Acks(_) => return Err(Error::internal("unexpected acknowledgement on exchange stream")),
+                ExchangeHeader::Acks(_) => {
+                    return Err(Error::internal("unexpected acknowledgement on exchange stream"));
+                }
             }
         }
         Ok(())

@@ -71,7 +71,9 @@ impl ShardExpansion {
     pub fn note_output(&mut self, bytes: usize, rows: usize, is_join: bool) {
         if is_join && bytes < WIDE_ROW_BYTES * rows {
             self.joined += bytes as u64;
-            if self.joined > self.limit / WATCHED_SHARE && !std::mem::replace(&mut self.is_multiplying, true) {
+            if self.joined > self.limit / WATCHED_SHARE
+                && !std::mem::replace(&mut self.is_multiplying, true)
+            {
                 self.job.multiplying.fetch_add(1, Ordering::Relaxed);
             }
             return;
@@ -88,7 +90,8 @@ impl ShardExpansion {
 
     /// Whether some shard of the job has expanded a chunk in this epoch.
     pub fn is_watched(&self) -> bool {
-        self.job.expanding.load(Ordering::Relaxed) > 0 || self.job.multiplying.load(Ordering::Relaxed) > 0
+        self.job.expanding.load(Ordering::Relaxed) > 0
+            || self.job.multiplying.load(Ordering::Relaxed) > 0
     }
 
     /// The memory limit, if writing the epoch's changes would exceed it. The resident size shows that only while they are sorted.
@@ -102,7 +105,12 @@ impl ShardExpansion {
     }
 
     /// A chunk has entered an operator of a watched job. `growth` measures what the shard's operators hold beyond what they did at the last barrier.
-    pub fn note_input(&mut self, bytes: usize, rows: usize, growth: impl FnOnce() -> u64) -> Result<()> {
+    pub fn note_input(
+        &mut self,
+        bytes: usize,
+        rows: usize,
+        growth: impl FnOnce() -> u64,
+    ) -> Result<()> {
         self.unmeasured += bytes as u64;
         if self.unmeasured < MEASURE_BYTES {
             return Ok(());
@@ -116,9 +124,13 @@ impl ShardExpansion {
         if self.set_grown(growth()) <= most || self.job.expanding.load(Ordering::Relaxed) == 0 {
             return Ok(());
         }
-        let message = format!("out of memory: a batch of input rows expands to more than {} MiB of changes", most >> 20);
-        Err(Error::user(SqlState::OUT_OF_MEMORY, message)
-            .with_hint("Generate fewer or smaller rows, write fewer at a time, or raise --memory-limit."))
+        let message = format!(
+            "out of memory: a batch of input rows expands to more than {} MiB of changes",
+            most >> 20
+        );
+        Err(Error::user(SqlState::OUT_OF_MEMORY, message).with_hint(
+            "Generate fewer or smaller rows, write fewer at a time, or raise --memory-limit.",
+        ))
     }
 
     /// Returns the growth of the whole job.

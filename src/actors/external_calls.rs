@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Opens the endpoint of a relation with the secrets that its options name.
-pub type OpenEndpoint = Arc<dyn Fn(ObjectId, &ConnectorSpec) -> Result<Arc<dyn ExternalFunction>> + Send + Sync>;
+pub type OpenEndpoint =
+    Arc<dyn Fn(ObjectId, &ConnectorSpec) -> Result<Arc<dyn ExternalFunction>> + Send + Sync>;
 
 /// Initial and maximum backoff; it doubles after each failure.
 const BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
@@ -63,9 +64,21 @@ pub(crate) struct CallWorker {
 }
 
 /// Sends a batch, or the probe that it waits for.
-async fn send(function: Arc<dyn ExternalFunction>, queue: Arc<CallQueue>, batch: CallBatch) -> (CallBatch, Result<CallOutcome>) {
-    let column = |at: usize| arrow::compute::concat(&Vec::from_iter(batch.calls.iter().map(|call| call.arguments[at].as_ref())));
-    let arguments = if batch.fault.is_some() { Ok(function.probe()) } else { (0..batch.calls[0].arguments.len()).map(column).collect() };
+async fn send(
+    function: Arc<dyn ExternalFunction>,
+    queue: Arc<CallQueue>,
+    batch: CallBatch,
+) -> (CallBatch, Result<CallOutcome>) {
+    let column = |at: usize| {
+        arrow::compute::concat(&Vec::from_iter(
+            batch.calls.iter().map(|call| call.arguments[at].as_ref()),
+        ))
+    };
+    let arguments = if batch.fault.is_some() {
+        Ok(function.probe())
+    } else {
+        (0..batch.calls[0].arguments.len()).map(column).collect()
+    };
     let arguments = match arguments {
         Ok(arguments) => arguments,
         Err(error) => return (batch, Err(error.into())),
@@ -75,7 +88,10 @@ async fn send(function: Arc<dyn ExternalFunction>, queue: Arc<CallQueue>, batch:
         return (batch, outcome);
     }
     if queue.failing_since().is_none() {
-        queue.set_outage(Some(format!("{WAITING}: the endpoint takes more than {} s to answer", SLOW_REQUEST.as_secs())));
+        queue.set_outage(Some(format!(
+            "{WAITING}: the endpoint takes more than {} s to answer",
+            SLOW_REQUEST.as_secs()
+        )));
     }
     (batch, request.await)
 }
@@ -111,7 +127,13 @@ impl CallWorker {
     async fn wait_for_backfill(&self) {
         let mut catalog = self.shard_registry.config().catalog.clone();
         // An error means that the node is stopping.
-        if catalog.wait_for(|catalog| catalog.jobs.get(&self.job).is_some_and(|job| job.status != JobStatus::Creating)).await.is_ok() {
+        if catalog
+            .wait_for(|catalog| {
+                catalog.jobs.get(&self.job).is_some_and(|job| job.status != JobStatus::Creating)
+            })
+            .await
+            .is_ok()
+        {
             self.queue.open();
             self.shard_registry.wake(self.job, None);
         }
@@ -138,7 +160,11 @@ impl CallWorker {
         loop {
             // Calls accumulate while the rate limit delays the request.
             clock::sleep_until(self.not_before).await;
-            if in_flight == 0 && self.batches.is_empty() && self.suspects.is_empty() && !self.queue.has_calls() {
+            if in_flight == 0
+                && self.batches.is_empty()
+                && self.suspects.is_empty()
+                && !self.queue.has_calls()
+            {
                 self.queue.set_outage(None);
             }
             self.wait_for_calls().await;
@@ -157,13 +183,20 @@ impl CallWorker {
         let new = std::future::poll_fn(|cx| self.queue.poll_has_calls(cx));
         match self.suspects.first_key_value() {
             _ if !self.batches.is_empty() => {}
-            Some(((due, _), _)) => drop(clock::timeout(due.saturating_duration_since(clock::now()), new).await),
+            Some(((due, _), _)) => {
+                drop(clock::timeout(due.saturating_duration_since(clock::now()), new).await)
+            }
             None => new.await,
         }
     }
 
     fn take_batch(&mut self, size: usize) -> Option<CallBatch> {
-        let suspect = || self.suspects.first_entry().filter(|first| first.key().0 <= clock::now()).map(|first| first.remove());
+        let suspect = || {
+            self.suspects
+                .first_entry()
+                .filter(|first| first.key().0 <= clock::now())
+                .map(|first| first.remove())
+        };
         self.batches.pop().or_else(suspect).or_else(|| {
             let calls = self.queue.take_calls(size);
             (!calls.is_empty()).then_some(CallBatch { calls, failures: 0, fault: None })
@@ -178,7 +211,13 @@ impl CallWorker {
         let now_ms = clock::unix_millis();
         let used = self.queue.usage().in_period(budget.period_start_ms(now_ms));
         match budget.exhausted(used.requests + in_flight as u64, used.tokens, now_ms) {
-            None if self.queue.outage().is_some_and(|reason| reason.starts_with(BUDGET_EXHAUSTED)) => self.queue.set_outage(None),
+            None if self
+                .queue
+                .outage()
+                .is_some_and(|reason| reason.starts_with(BUDGET_EXHAUSTED)) =>
+            {
+                self.queue.set_outage(None)
+            }
             None => {}
             Some(limit) if in_flight == 0 => {
                 self.report(format!("{BUDGET_EXHAUSTED}: {limit}"));
@@ -199,13 +238,19 @@ impl CallWorker {
                 }
                 result
             }
-            Ok(CallOutcome::Rejected(error)) if batch.fault.is_none() => return self.probe_after(batch, error, true),
-            Ok(CallOutcome::Failed(error)) if batch.fault.is_none() => return self.probe_after(batch, error, false),
+            Ok(CallOutcome::Rejected(error)) if batch.fault.is_none() => {
+                return self.probe_after(batch, error, true);
+            }
+            Ok(CallOutcome::Failed(error)) if batch.fault.is_none() => {
+                return self.probe_after(batch, error, false);
+            }
             Ok(CallOutcome::RetryAfter(pause, error)) => {
                 self.not_before = self.not_before.max(clock::now() + pause);
                 return self.retry(batch, &error);
             }
-            Ok(CallOutcome::Rejected(error) | CallOutcome::Failed(error)) | Err(error) => return self.retry(batch, &error),
+            Ok(CallOutcome::Rejected(error) | CallOutcome::Failed(error)) | Err(error) => {
+                return self.retry(batch, &error);
+            }
         };
         self.pause = BACKOFF_RANGE[0];
         self.queue.set_outage(None);
@@ -213,7 +258,9 @@ impl CallWorker {
             Some((error, is_final)) => self.isolate(batch, error, is_final),
             None => {
                 let result = |row: usize| results.clone().map(|results| results.slice(row, 1));
-                self.answer(batch.calls.iter().enumerate().map(|(row, call)| (call.digest, result(row))));
+                self.answer(
+                    batch.calls.iter().enumerate().map(|(row, call)| (call.digest, result(row))),
+                );
             }
         }
     }
@@ -231,14 +278,26 @@ impl CallWorker {
     }
 
     /// Takes a batch on which a working endpoint has failed.
-    fn isolate(&mut self, CallBatch { mut calls, failures, .. }: CallBatch, error: Error, is_final: bool) {
+    fn isolate(
+        &mut self,
+        CallBatch { mut calls, failures, .. }: CallBatch,
+        error: Error,
+        is_final: bool,
+    ) {
         if calls.len() > 1 {
-            self.batches.extend([calls.split_off(calls.len() / 2), calls].map(|calls| CallBatch { calls, failures, fault: None }));
+            self.batches.extend([calls.split_off(calls.len() / 2), calls].map(|calls| CallBatch {
+                calls,
+                failures,
+                fault: None,
+            }));
         } else if is_final || failures + 1 == MAX_FAILURES {
             self.answer([(calls[0].digest, Err(error))]);
         } else {
             let time = clock::now() + BACKOFF_RANGE[0] * (1 << failures);
-            self.suspects.insert((time, calls[0].digest), CallBatch { calls, failures: failures + 1, fault: None });
+            self.suspects.insert(
+                (time, calls[0].digest),
+                CallBatch { calls, failures: failures + 1, fault: None },
+            );
         }
     }
 

@@ -46,8 +46,16 @@ impl FunctionCaller {
     ) -> (BTreeMap<OperatorId, Arc<FunctionChannel>>, Vec<FunctionCaller>) {
         let each = fragment.chain.iter().filter_map(|node| {
             let OperatorKind::FunctionCall(call) = &node.kind else { return None };
-            let (shard_registry, routine, channel) = (shard_registry.clone(), Arc::new(call.routine.clone()), Arc::default());
-            let caller = FunctionCaller { shard_registry, job, routine, channel, last_stop: None, last_stall: None };
+            let (shard_registry, routine, channel) =
+                (shard_registry.clone(), Arc::new(call.routine.clone()), Arc::default());
+            let caller = FunctionCaller {
+                shard_registry,
+                job,
+                routine,
+                channel,
+                last_stop: None,
+                last_stall: None,
+            };
             Some(((node.id, caller.channel.clone()), caller))
         });
         each.unzip()
@@ -96,14 +104,25 @@ impl FunctionCaller {
     /// Whether one call has taken too long. A new view is complete when CREATE returns, unless its function fails.
     fn is_overdue(&self, waited: Duration) -> bool {
         let catalog = self.shard_registry.config().catalog.borrow();
-        let is_running = catalog.jobs.get(&self.job).is_some_and(|job| job.status != JobStatus::Creating);
-        if is_recent(self.last_stall) { waited > SHORT_PATIENCE } else { is_running && waited > PATIENCE }
+        let is_running =
+            catalog.jobs.get(&self.job).is_some_and(|job| job.status != JobStatus::Creating);
+        if is_recent(self.last_stall) {
+            waited > SHORT_PATIENCE
+        } else {
+            is_running && waited > PATIENCE
+        }
     }
 
     async fn attempt(&mut self, request: &FunctionRequest, generation: u64) -> Result<CallResults> {
-        let (progress, name) = (Arc::new(CallProgress::default()), self.routine.function.name.clone());
-        let mut call =
-            eddyline_udf::call(self.routine.clone(), request.arguments.clone(), request.rows, FailurePolicy::Isolate, progress.clone());
+        let (progress, name) =
+            (Arc::new(CallProgress::default()), self.routine.function.name.clone());
+        let mut call = eddyline_udf::call(
+            self.routine.clone(),
+            request.arguments.clone(),
+            request.rows,
+            FailurePolicy::Isolate,
+            progress.clone(),
+        );
         let (mut steps, mut stops, mut since) = (0, 0, clock::now());
         let results = loop {
             let results = clock::timeout(WATCH_INTERVAL, &mut call).await;
@@ -114,22 +133,30 @@ impl FunctionCaller {
                 self.last_stall = self.last_stall.max(is_repeated.then(clock::now));
                 break results?;
             }
-            if std::mem::replace(&mut steps, progress.steps()) != steps || progress.is_loading() && !is_recent(self.last_stall) {
+            if std::mem::replace(&mut steps, progress.steps()) != steps
+                || progress.is_loading() && !is_recent(self.last_stall)
+            {
                 since = clock::now();
             }
             let reason = match () {
-                () if is_repeated => format!("function {name} is stopped for one row after another"),
-                () if self.is_overdue(clock::now() - since) => format!("function {name} takes long to return"),
+                () if is_repeated => {
+                    format!("function {name} is stopped for one row after another")
+                }
+                () if self.is_overdue(clock::now() - since) => {
+                    format!("function {name} takes long to return")
+                }
                 () => continue,
             };
             self.last_stall = Some(clock::now());
             self.stall(generation, reason);
         };
-        match results.errors.iter().find(|(row, _)| request.retractions.binary_search(row).is_ok()) {
-            Some((_, error)) => {
-                Err(Error::unavailable(format!("a row's result cannot be computed again for its retraction: {}", error.message()))
-                    .with_hint("Replace the function by one that is not declared IMMUTABLE."))
-            }
+        match results.errors.iter().find(|(row, _)| request.retractions.binary_search(row).is_ok())
+        {
+            Some((_, error)) => Err(Error::unavailable(format!(
+                "a row's result cannot be computed again for its retraction: {}",
+                error.message()
+            ))
+            .with_hint("Replace the function by one that is not declared IMMUTABLE.")),
             None => Ok(results),
         }
     }

@@ -9,7 +9,12 @@ use tokio::sync::mpsc;
 /// Runs the tasks of shards and the I/O of the worker.
 pub trait TaskHost: Send + Sync {
     /// Starts the task of a shard; what is posted to the result must appear in `inbox`, in order. `placement` is any number; equal ones run on one thread.
-    fn start(&self, placement: u32, inbox: mpsc::UnboundedSender<MailboxMessage>, task: BoxFuture<'static, ()>) -> Arc<dyn ShardAddress>;
+    fn start(
+        &self,
+        placement: u32,
+        inbox: mpsc::UnboundedSender<MailboxMessage>,
+        task: BoxFuture<'static, ()>,
+    ) -> Arc<dyn ShardAddress>;
 
     /// Runs I/O away from the shards.
     fn io(&self, name: &'static str, work: BoxFuture<'static, ()>);
@@ -35,7 +40,12 @@ impl ShardAddress for DirectAddress {
 pub struct SingleThreadHost;
 
 impl TaskHost for SingleThreadHost {
-    fn start(&self, _: u32, inbox: mpsc::UnboundedSender<MailboxMessage>, task: BoxFuture<'static, ()>) -> Arc<dyn ShardAddress> {
+    fn start(
+        &self,
+        _: u32,
+        inbox: mpsc::UnboundedSender<MailboxMessage>,
+        task: BoxFuture<'static, ()>,
+    ) -> Arc<dyn ShardAddress> {
         spawn::task("shard", task);
         Arc::new(DirectAddress(inbox))
     }

@@ -41,11 +41,15 @@ pub struct SourceOpenParams {
 }
 
 /// Opens readers; `eddyline_connect::open` unless a test or a benchmark brings its own.
-pub type OpenSource = Arc<dyn Fn(SourceOpenParams) -> BoxFuture<'static, Result<Box<dyn SourceReader>>> + Send + Sync>;
+pub type OpenSource = Arc<
+    dyn Fn(SourceOpenParams) -> BoxFuture<'static, Result<Box<dyn SourceReader>>> + Send + Sync,
+>;
 
 /// Opens readers with the connectors of `eddyline_connect`.
 pub fn default_source_opener() -> OpenSource {
-    Arc::new(|o: SourceOpenParams| async move { eddyline_connect::open(&o.spec, ReaderStart::new(o.index, o.count, o.offsets)) }.boxed())
+    Arc::new(|o: SourceOpenParams| {
+        async move { eddyline_connect::open(&o.spec, ReaderStart::new(o.index, o.count, o.offsets)) }.boxed()
+    })
 }
 
 /// An event from a source reader.
@@ -109,9 +113,10 @@ impl SourceReaderState {
     async fn next(&mut self, max_rows: usize) -> Result<InputEvent> {
         match self {
             SourceReaderState::Closed => std::future::pending().await,
-            SourceReaderState::Ahead(batches, _) => {
-                batches.recv().await.unwrap_or_else(|| Err(Error::internal("the reader of a source ended")))
-            }
+            SourceReaderState::Ahead(batches, _) => batches
+                .recv()
+                .await
+                .unwrap_or_else(|| Err(Error::internal("the reader of a source ended"))),
             SourceReaderState::Inline(reader) => match reader.next(max_rows).await? {
                 Some(batch) => Ok(InputEvent::Batch(batch, clock::unix_micros())),
                 None => {
@@ -152,7 +157,13 @@ pub struct SplitDetail {
 
 impl SourceStats {
     fn new(job: JobId) -> Self {
-        SourceStats { job, splits: Mutex::default(), lag: Mutex::default(), outage: Mutex::default(), times: Mutex::default() }
+        SourceStats {
+            job,
+            splits: Mutex::default(),
+            lag: Mutex::default(),
+            outage: Mutex::default(),
+            times: Mutex::default(),
+        }
     }
 
     fn advance(&self, offsets: &Offsets, ends: Offsets) {
@@ -165,10 +176,19 @@ impl SourceStats {
                 known.end = Some(end);
             }
         }
-        let waiting = splits.values().filter_map(|s| Some(s.end.as_ref()?.parse::<i64>().ok()? - s.offset.parse::<i64>().ok()?));
-        if let Some(waiting) = waiting.map(|messages| messages.max(0)).reduce(|all, messages| all + messages) {
+        let waiting = splits.values().filter_map(|s| {
+            Some(s.end.as_ref()?.parse::<i64>().ok()? - s.offset.parse::<i64>().ok()?)
+        });
+        if let Some(waiting) =
+            waiting.map(|messages| messages.max(0)).reduce(|all, messages| all + messages)
+        {
             let mut lag = self.lag.lock();
-            let new = || (metrics::gauge!("eddyline_source_lag_messages", "job" => self.job.to_string()), 0.0);
+            let new = || {
+                (
+                    metrics::gauge!("eddyline_source_lag_messages", "job" => self.job.to_string()),
+                    0.0,
+                )
+            };
             let (gauge, reported) = lag.get_or_insert_with(new);
             gauge.increment(waiting as f64 - *reported);
             *reported = waiting as f64;
@@ -179,7 +199,8 @@ impl SourceStats {
     pub(crate) fn note_times(&self, unread_since: Option<u64>, is_blocked: bool) {
         let mut times = self.times.lock();
         times.unread_since = unread_since.or(times.unread_since.filter(|_| is_blocked));
-        times.blocked_since = is_blocked.then(|| times.blocked_since.unwrap_or_else(clock::unix_millis));
+        times.blocked_since =
+            is_blocked.then(|| times.blocked_since.unwrap_or_else(clock::unix_millis));
         times.has_worked |= !is_blocked;
     }
 
@@ -278,7 +299,9 @@ impl SourceInput {
     pub fn restore(&mut self, rows: &RecordBatch) -> Result<()> {
         let (splits, offsets) = (text(rows, 0)?, text(rows, 1)?);
         for row in 0..rows.num_rows() {
-            self.opening.offsets.insert(splits.value(row).to_owned(), offsets.value(row).to_owned());
+            self.opening
+                .offsets
+                .insert(splits.value(row).to_owned(), offsets.value(row).to_owned());
         }
         Ok(())
     }
@@ -359,7 +382,8 @@ impl SourceInput {
 
     /// Limits the rows per second until the reader has caught up.
     pub fn throttle_backlog(&mut self, rate: impl Fn() -> Option<f64> + Send + Sync + 'static) {
-        self.backlog = eddyline_connect::has_backlog(&self.opening.spec).then(|| BacklogThrottle::new(rate));
+        self.backlog =
+            eddyline_connect::has_backlog(&self.opening.spec).then(|| BacklogThrottle::new(rate));
     }
 
     /// Counts a batch against that limit.
@@ -370,7 +394,9 @@ impl SourceInput {
 
     /// Takes no rows before a time in Unix milliseconds. Returns whether that is in the future.
     pub fn pause_until(&mut self, until_ms: u64) -> bool {
-        self.resumes_at = until_ms.checked_sub(clock::unix_millis()).map(|ms| clock::now() + std::time::Duration::from_millis(ms));
+        self.resumes_at = until_ms
+            .checked_sub(clock::unix_millis())
+            .map(|ms| clock::now() + std::time::Duration::from_millis(ms));
         self.resumes_at.is_some()
     }
 
@@ -378,7 +404,9 @@ impl SourceInput {
     pub fn advance(&mut self, offsets: Offsets, ends: Offsets, outage: Option<String>) {
         *self.stats.outage.lock() = outage;
         self.stats.advance(&offsets, ends);
-        self.opening.offsets.extend(offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
+        self.opening
+            .offsets
+            .extend(offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
         self.changed.extend(offsets);
     }
 
@@ -390,7 +418,12 @@ impl SourceInput {
         let changed = std::mem::take(&mut self.changed);
         let splits = Arc::new(StringArray::from_iter_values(changed.keys())) as ArrayRef;
         let offsets = Arc::new(StringArray::from_iter_values(changed.values())) as ArrayRef;
-        sorted_write(table, RecordBatch::try_new(table.schema.clone(), vec![splits, offsets])?, None).map(Some)
+        sorted_write(
+            table,
+            RecordBatch::try_new(table.schema.clone(), vec![splits, offsets])?,
+            None,
+        )
+        .map(Some)
     }
 
     /// A new epoch: the store must admit its first rows.
@@ -401,5 +434,8 @@ impl SourceInput {
 }
 
 fn text(rows: &RecordBatch, column: usize) -> Result<&StringArray> {
-    rows.column(column).as_any().downcast_ref().ok_or_else(|| Error::corruption("a table of source offsets has a column that is not text"))
+    rows.column(column)
+        .as_any()
+        .downcast_ref()
+        .ok_or_else(|| Error::corruption("a table of source offsets has a column that is not text"))
 }

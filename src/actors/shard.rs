@@ -33,7 +33,10 @@ impl ShardActor {
         inbox: mpsc::UnboundedSender<MailboxMessage>,
         task: BoxFuture<'static, ()>,
     ) -> Arc<dyn ShardAddress> {
-        Arc::new(ActorMailbox(Actor::start_in_arbiter(arbiter, move |_| ShardActor { inbox, task: Some(task) })))
+        Arc::new(ActorMailbox(Actor::start_in_arbiter(arbiter, move |_| ShardActor {
+            inbox,
+            task: Some(task),
+        })))
     }
 }
 

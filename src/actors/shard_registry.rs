@@ -23,9 +23,13 @@ use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
 use eddyline_protocol::backfill::JobOptions;
 use eddyline_protocol::control::ExecutorEvent;
-use eddyline_protocol::{Barrier, BarrierMutation, ConnectorSpec, Edge, EdgeFrom, Job, VersionDelta};
+use eddyline_protocol::{
+    Barrier, BarrierMutation, ConnectorSpec, Edge, EdgeFrom, Job, VersionDelta,
+};
 use eddyline_store::Store;
-use eddyline_types::{DomainId, EdgeId, Epoch, Error, FragmentId, JobId, ObjectId, Result, ShardId, TableId};
+use eddyline_types::{
+    DomainId, EdgeId, Epoch, Error, FragmentId, JobId, ObjectId, Result, ShardId, TableId,
+};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -149,7 +153,11 @@ pub struct RegistryEntries {
 
 impl RegistryEntries {
     pub fn fragments_of(&self, job: JobId) -> impl Iterator<Item = &FragmentEntry> {
-        self.jobs.get(&job).into_iter().flat_map(|entry| &entry.job.graph.fragments).filter_map(|fragment| self.fragments.get(&fragment.id))
+        self.jobs
+            .get(&job)
+            .into_iter()
+            .flat_map(|entry| &entry.job.graph.fragments)
+            .filter_map(|fragment| self.fragments.get(&fragment.id))
     }
 
     /// Unregisters a job and returns its shards.
@@ -157,14 +165,26 @@ impl RegistryEntries {
         let Some(entry) = self.jobs.remove(&job) else { return Vec::new() };
         if let Some(queue) = &entry.dml {
             queue.close();
-            self.tenures.entry(job).and_modify(|tenure| tenure.last_barrier = tenure.last_barrier.max(entry.last_barrier));
+            self.tenures.entry(job).and_modify(|tenure| {
+                tenure.last_barrier = tenure.last_barrier.max(entry.last_barrier)
+            });
         }
         self.writes.retain(|write| write.jobs().all(|written| written != job));
-        entry.job.graph.fragments.iter().filter_map(|fragment| self.fragments.remove(&fragment.id)).flat_map(|f| f.shards).collect()
+        entry
+            .job
+            .graph
+            .fragments
+            .iter()
+            .filter_map(|fragment| self.fragments.remove(&fragment.id))
+            .flat_map(|f| f.shards)
+            .collect()
     }
 
     /// The fragments that feed a job, its own included.
-    pub fn senders_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = (&'a FragmentId, &'a FragmentEntry)> {
+    pub fn senders_of<'a>(
+        &'a self,
+        job: &'a Job,
+    ) -> impl Iterator<Item = (&'a FragmentId, &'a FragmentEntry)> {
         job.graph.edges.iter().filter_map(|edge| match &edge.from {
             EdgeFrom::Fragment(from) => self.fragments.get_key_value(from),
             EdgeFrom::Relation(_) => None,
@@ -175,16 +195,18 @@ impl RegistryEntries {
     fn relay(&self, jobs: &[JobId], injected: &Arc<InjectedBarrier>) {
         let mut readers: BTreeMap<FragmentId, BTreeSet<JobId>> = BTreeMap::new();
         for entry in jobs.iter().filter_map(|job| self.jobs.get(job)) {
-            for (id, _) in self.senders_of(&entry.job).filter(|(_, sender)| jobs.binary_search(&sender.job).is_err()) {
+            for (id, _) in self
+                .senders_of(&entry.job)
+                .filter(|(_, sender)| jobs.binary_search(&sender.job).is_err())
+            {
                 readers.entry(*id).or_default().insert(entry.job.id);
             }
         }
         for (fragment, readers) in readers {
             let readers: Arc<[JobId]> = readers.into_iter().collect();
-            self.fragments[&fragment]
-                .shards
-                .iter()
-                .for_each(|shard| shard.post.post(MailboxMessage::Relay(injected.clone(), readers.clone())));
+            self.fragments[&fragment].shards.iter().for_each(|shard| {
+                shard.post.post(MailboxMessage::Relay(injected.clone(), readers.clone()))
+            });
         }
     }
 
@@ -195,8 +217,11 @@ impl RegistryEntries {
 
     /// Whether all backfills of a job were complete at an epoch; a job without any is.
     fn is_backfilled(&self, job: JobId, epoch: Epoch) -> bool {
-        let mut backfills = self.fragments_of(job).filter(|f| f.is_backfill).flat_map(|f| &f.shards);
-        backfills.all(|s| matches!(s.backfilled_at.load(Ordering::Acquire), at if at > 0 && at <= epoch.0))
+        let mut backfills =
+            self.fragments_of(job).filter(|f| f.is_backfill).flat_map(|f| &f.shards);
+        backfills.all(
+            |s| matches!(s.backfilled_at.load(Ordering::Acquire), at if at > 0 && at <= epoch.0),
+        )
     }
 }
 
@@ -217,7 +242,12 @@ pub struct ShardRegistry {
 
 impl ShardRegistry {
     /// An empty registry. `events` needs no bound: each barrier in flight causes a bounded number.
-    pub fn new(store: Store, config: WorkerConfig, events: mpsc::UnboundedSender<ExecutorEvent>, host: Box<dyn TaskHost>) -> Arc<Self> {
+    pub fn new(
+        store: Store,
+        config: WorkerConfig,
+        events: mpsc::UnboundedSender<ExecutorEvent>,
+        host: Box<dyn TaskHost>,
+    ) -> Arc<Self> {
         let memory = StateMemory::new(config.state_bytes);
         let backfill_budget = BackfillBudget::new(config.backfill_bytes);
         let exchange = RemoteExchange::new(config.directory.clone());
@@ -249,14 +279,17 @@ impl ShardRegistry {
     /// A job's current options. It may reach this node before its catalog entry does.
     pub fn options_of(&self, job: JobId) -> JobOptions {
         let current = self.config.catalog.borrow().jobs.get(&job).map(|job| job.options);
-        current.or_else(|| self.entries().jobs.get(&job).map(|entry| entry.job.options)).unwrap_or_default()
+        current
+            .or_else(|| self.entries().jobs.get(&job).map(|entry| entry.job.options))
+            .unwrap_or_default()
     }
 
     /// A job's `backfill_rate_limit`, while it is a pending replacement.
     pub fn replacement_rate_limit(&self, job: JobId) -> Option<u64> {
         let is_pending = |catalog: &eddyline_protocol::Catalog| {
             // The build may have overtaken the catalog.
-            !catalog.jobs.contains_key(&job) || catalog.staged.get(&job.into()).is_some_and(|staging| staging.replaces.is_some())
+            !catalog.jobs.contains_key(&job)
+                || catalog.staged.get(&job.into()).is_some_and(|staging| staging.replaces.is_some())
         };
         let is_pending = is_pending(&self.config.catalog.borrow());
         is_pending.then(|| self.options_of(job).backfill_rate_limit).flatten()
@@ -274,41 +307,79 @@ impl ShardRegistry {
 
     /// Notifies meta that a job has new rows. `after`: the last barrier before them.
     pub fn wake(&self, job: JobId, after: Option<Epoch>) {
-        let after = after.filter(|_| self.store.snapshot().version().codec >= eddyline_protocol::codec::PACKED);
+        let after = after
+            .filter(|_| self.store.snapshot().version().codec >= eddyline_protocol::codec::PACKED);
         self.report(ExecutorEvent::Wake { job, after });
     }
 
     /// The dispatcher of an edge for one shard; `None` if the receiving job was dropped concurrently.
-    pub fn connect(&self, edge: &Edge, from: ShardId, senders: u32) -> Result<Option<EdgeDispatcher>> {
+    pub fn connect(
+        &self,
+        edge: &Edge,
+        from: ShardId,
+        senders: u32,
+    ) -> Result<Option<EdgeDispatcher>> {
         let registry = self.registry.lock();
-        let sender =
-            registry.fragments.get(&from.fragment).ok_or_else(|| Error::internal(format!("fragment {} is gone", from.fragment)))?;
+        let sender = registry
+            .fragments
+            .get(&from.fragment)
+            .ok_or_else(|| Error::internal(format!("fragment {} is gone", from.fragment)))?;
         let Some(receiver) = registry.fragments.get(&edge.to) else { return Ok(None) };
         let receivers = receiver.routes.len() as u32;
         let mut budget = self.config.budget;
-        if sender.job == receiver.job && registry.jobs.get(&receiver.job).is_some_and(|entry| entry.job.graph.vector_index().is_some()) {
+        if sender.job == receiver.job
+            && registry
+                .jobs
+                .get(&receiver.job)
+                .is_some_and(|entry| entry.job.graph.vector_index().is_some())
+        {
             budget.rows = budget.rows.min(eddyline_operators::models::vector_index::BUILD_ROWS);
         }
         let mut channel_senders = Vec::new();
-        for route in receiver.routes.iter().filter(|s| is_connected(&edge.dispatch, from.index, senders, s.index, receivers)) {
-            let channel = route
-                .channels
-                .get(&(edge.id, from.index))
-                .ok_or_else(|| Error::internal(format!("shard {}/{} does not know edge {} from {from}", edge.to, route.index, edge.id)))?;
-            channel_senders.push(ChannelSender::new(route.index, *channel, route.post.clone(), ChannelCredits::new(budget)));
+        for route in receiver
+            .routes
+            .iter()
+            .filter(|s| is_connected(&edge.dispatch, from.index, senders, s.index, receivers))
+        {
+            let channel = route.channels.get(&(edge.id, from.index)).ok_or_else(|| {
+                Error::internal(format!(
+                    "shard {}/{} does not know edge {} from {from}",
+                    edge.to, route.index, edge.id
+                ))
+            })?;
+            channel_senders.push(ChannelSender::new(
+                route.index,
+                *channel,
+                route.post.clone(),
+                ChannelCredits::new(budget),
+            ));
         }
-        EdgeDispatcher::new(edge.clone(), receiver.job, &sender.schema, channel_senders, from.index, receivers).map(Some)
+        EdgeDispatcher::new(
+            edge.clone(),
+            receiver.job,
+            &sender.schema,
+            channel_senders,
+            from.index,
+            receivers,
+        )
+        .map(Some)
     }
 
     /// Sends a barrier into the shards of jobs that have no input channels. `jobs` ascend.
     pub fn inject(self: &Arc<Self>, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
         let mut registry = self.registry.lock();
-        if let Some(missing) = jobs.iter().find(|j| !registry.jobs.get(j).is_some_and(|e| e.is_built)) {
+        if let Some(missing) =
+            jobs.iter().find(|j| !registry.jobs.get(j).is_some_and(|e| e.is_built))
+        {
             let (missing, domain) = (*missing, barrier.domain);
-            let known = registry.domains.get(&domain).is_some_and(|d| d.collector.attempt == attempt);
+            let known =
+                registry.domains.get(&domain).is_some_and(|d| d.collector.attempt == attempt);
             drop(registry);
             if known {
-                let error = Error::internal(format!("barrier {} for job {missing}, which is not built", barrier.epoch));
+                let error = Error::internal(format!(
+                    "barrier {} for job {missing}, which is not built",
+                    barrier.epoch
+                ));
                 self.fail_domain(domain, attempt, missing, "Worker".into(), error);
             }
             return;
@@ -318,7 +389,8 @@ impl ShardRegistry {
         for job in jobs.iter() {
             if let Some(entry) = registry.jobs.get_mut(job) {
                 left.extend(Some(entry.domain).filter(|domain| *domain != barrier.domain));
-                (entry.domain, entry.attempt, entry.last_barrier) = (barrier.domain, attempt, barrier.epoch);
+                (entry.domain, entry.attempt, entry.last_barrier) =
+                    (barrier.domain, attempt, barrier.epoch);
             }
         }
         // Domains that were merged into this one had no barrier or upload in flight.
@@ -328,21 +400,39 @@ impl ShardRegistry {
             }
         }
         deferred.into_iter().for_each(|write| self.enqueue(&mut registry, write));
-        let shards: Vec<_> = jobs.iter().flat_map(|job| registry.fragments_of(*job)).flat_map(|f| &f.shards).cloned().collect();
+        let shards: Vec<_> = jobs
+            .iter()
+            .flat_map(|job| registry.fragments_of(*job))
+            .flat_map(|f| &f.shards)
+            .cloned()
+            .collect();
         let RegistryEntries { domains, early, .. } = &mut *registry;
-        let domain =
-            domains.entry(barrier.domain).or_insert_with(|| DomainEntry { collector: BarrierCollector::new(attempt), uploads: None });
+        let domain = domains.entry(barrier.domain).or_insert_with(|| DomainEntry {
+            collector: BarrierCollector::new(attempt),
+            uploads: None,
+        });
         if domain.collector.attempt != attempt {
             *domain = DomainEntry { collector: BarrierCollector::new(attempt), uploads: None };
         }
         if domain.collector.is_failed() {
             return;
         }
-        let injected = Arc::new(InjectedBarrier { attempt, barrier, injected_nanos: clock::monotonic_nanos() });
+        let injected = Arc::new(InjectedBarrier {
+            attempt,
+            barrier,
+            injected_nanos: clock::monotonic_nanos(),
+        });
         let epoch = injected.barrier.epoch;
-        let mut done = domain.collector.expect(injected.clone(), jobs.clone(), shards.iter().map(|s| s.shard).collect());
+        let mut done = domain.collector.expect(
+            injected.clone(),
+            jobs.clone(),
+            shards.iter().map(|s| s.shard).collect(),
+        );
         // Meta injects barriers in order, so older acknowledgements belong to an earlier build.
-        for passed in early.extract_if(.., |p| p.epoch <= epoch).filter(|p| p.epoch == epoch && p.attempt == attempt) {
+        for passed in early
+            .extract_if(.., |p| p.epoch <= epoch)
+            .filter(|p| p.epoch == epoch && p.attempt == attempt)
+        {
             done.extend(domain.collector.passed(epoch, passed.shard, passed.rows));
         }
         registry.relay(&jobs, &injected);
@@ -363,7 +453,8 @@ impl ShardRegistry {
     /// Cancels the work of dropped jobs, so that it does not delay the barrier that stops their shards.
     pub fn cancel_jobs(&self, jobs: &[JobId]) {
         let registry = self.registry.lock();
-        for shard in jobs.iter().flat_map(|job| registry.fragments_of(*job)).flat_map(|f| &f.shards) {
+        for shard in jobs.iter().flat_map(|job| registry.fragments_of(*job)).flat_map(|f| &f.shards)
+        {
             shard.is_cancelled.store(true, Ordering::Relaxed);
         }
     }
@@ -383,17 +474,31 @@ impl ShardRegistry {
     pub fn passed(self: &Arc<Self>, passed: BarrierAck) {
         let mut registry = self.registry.lock();
         if passed.is_awake
-            && let Some(job) = registry.fragments.get(&passed.shard.fragment).map(|fragment| fragment.job)
+            && let Some(job) =
+                registry.fragments.get(&passed.shard.fragment).map(|fragment| fragment.job)
         {
-            registry.jobs.entry(job).and_modify(|entry| entry.awake_at = entry.awake_at.max(passed.epoch));
+            registry
+                .jobs
+                .entry(job)
+                .and_modify(|entry| entry.awake_at = entry.awake_at.max(passed.epoch));
         }
         if passed.is_backfilled
-            && let Some(shard) =
-                registry.fragments.get(&passed.shard.fragment).and_then(|f| f.shards.iter().find(|s| s.shard == passed.shard))
+            && let Some(shard) = registry
+                .fragments
+                .get(&passed.shard.fragment)
+                .and_then(|f| f.shards.iter().find(|s| s.shard == passed.shard))
         {
-            let _ = shard.backfilled_at.compare_exchange(0, passed.epoch.0, Ordering::AcqRel, Ordering::Acquire);
+            let _ = shard.backfilled_at.compare_exchange(
+                0,
+                passed.epoch.0,
+                Ordering::AcqRel,
+                Ordering::Acquire,
+            );
         }
-        let domain = registry.domains.get_mut(&passed.domain).filter(|d| d.collector.attempt == passed.attempt);
+        let domain = registry
+            .domains
+            .get_mut(&passed.domain)
+            .filter(|d| d.collector.attempt == passed.attempt);
         match domain.filter(|d| d.collector.newest >= passed.epoch) {
             Some(domain) => {
                 let done = domain.collector.passed(passed.epoch, passed.shard, passed.rows);
@@ -408,24 +513,56 @@ impl ShardRegistry {
             let (barrier, attempt) = (&injected.barrier, injected.attempt);
             let seconds = (clock::monotonic_nanos() - injected.injected_nanos) as f64 / 1e9;
             metrics::histogram!("eddyline_barrier_latency_seconds").record(seconds);
-            let backfilled = jobs.iter().copied().filter(|j| registry.is_backfilled(*j, barrier.epoch)).collect();
-            let awake =
-                jobs.iter().copied().filter(|job| registry.jobs.get(job).is_some_and(|entry| entry.awake_at >= barrier.epoch)).collect();
-            self.report(ExecutorEvent::Collected { domain: barrier.domain, attempt, epoch: barrier.epoch, backfilled, rows, awake });
+            let backfilled = jobs
+                .iter()
+                .copied()
+                .filter(|j| registry.is_backfilled(*j, barrier.epoch))
+                .collect();
+            let awake = jobs
+                .iter()
+                .copied()
+                .filter(|job| {
+                    registry.jobs.get(job).is_some_and(|entry| entry.awake_at >= barrier.epoch)
+                })
+                .collect();
+            self.report(ExecutorEvent::Collected {
+                domain: barrier.domain,
+                attempt,
+                epoch: barrier.epoch,
+                backfilled,
+                rows,
+                awake,
+            });
             if let Some(BarrierMutation::Drop { jobs: dropped }) = barrier.mutation.as_deref() {
-                self.store.release(dropped.iter().filter_map(|job| registry.jobs.get(job)).flat_map(|e| &e.job.graph.tables).map(|t| t.id));
+                self.store.release(
+                    dropped
+                        .iter()
+                        .filter_map(|job| registry.jobs.get(job))
+                        .flat_map(|e| &e.job.graph.tables)
+                        .map(|t| t.id),
+                );
                 // Their shards exit by themselves; only the entries are removed here.
                 dropped.iter().for_each(|job| drop(registry.remove(*job)));
             }
             if !barrier.writes_state() {
                 continue;
             }
-            let tables: Vec<TableId> =
-                jobs.iter().filter_map(|j| registry.jobs.get(j)).flat_map(|e| e.job.graph.tables.iter().map(|t| t.id)).collect();
+            let tables: Vec<TableId> = jobs
+                .iter()
+                .filter_map(|j| registry.jobs.get(j))
+                .flat_map(|e| e.job.graph.tables.iter().map(|t| t.id))
+                .collect();
             let job = jobs.first().copied().unwrap_or_default();
             if let Some(domain) = registry.domains.get_mut(&barrier.domain) {
-                let uploads = domain.uploads.get_or_insert_with(|| CheckpointUploader::start(self, barrier.domain, attempt));
-                uploads.push(CheckpointUpload { epoch: barrier.epoch, tables, job, is_spill: !barrier.is_checkpoint() });
+                let uploads = domain.uploads.get_or_insert_with(|| {
+                    CheckpointUploader::start(self, barrier.domain, attempt)
+                });
+                uploads.push(CheckpointUpload {
+                    epoch: barrier.epoch,
+                    tables,
+                    job,
+                    is_spill: !barrier.is_checkpoint(),
+                });
             }
         }
     }
@@ -433,7 +570,11 @@ impl ShardRegistry {
     /// A checkpoint's files are durable.
     pub fn uploaded(&self, domain: DomainId, attempt: u64, epoch: Epoch, delta: VersionDelta) {
         let registry = self.registry.lock();
-        if registry.domains.get(&domain).is_some_and(|d| d.collector.attempt == attempt && !d.collector.is_failed()) {
+        if registry
+            .domains
+            .get(&domain)
+            .is_some_and(|d| d.collector.attempt == attempt && !d.collector.is_failed())
+        {
             self.report(ExecutorEvent::Uploaded { domain, attempt, epoch, delta });
         }
     }
@@ -457,14 +598,33 @@ impl ShardRegistry {
     /// Asks meta to detach a job. `false`: it reads no other job, so there is nothing to detach it from.
     pub fn operator_failed(&self, job: JobId, failure: &ShardFailure) -> bool {
         let registry = self.registry.lock();
-        let Some(entry) = registry.jobs.get(&job).filter(|e| e.is_built && e.job.graph.backfills().next().is_some()) else { return false };
+        let Some(entry) = registry
+            .jobs
+            .get(&job)
+            .filter(|e| e.is_built && e.job.graph.backfills().next().is_some())
+        else {
+            return false;
+        };
         let (operator, error) = (failure.operator.clone(), failure.error.clone());
-        self.report(ExecutorEvent::OperatorFailed { domain: entry.domain, attempt: entry.attempt, job, operator, error });
+        self.report(ExecutorEvent::OperatorFailed {
+            domain: entry.domain,
+            attempt: entry.attempt,
+            job,
+            operator,
+            error,
+        });
         true
     }
 
     /// Reports a domain's first failure to meta.
-    pub fn fail_domain(&self, domain: DomainId, attempt: u64, job: JobId, operator: String, error: Error) {
+    pub fn fail_domain(
+        &self,
+        domain: DomainId,
+        attempt: u64,
+        job: JobId,
+        operator: String,
+        error: Error,
+    ) {
         let mut registry = self.registry.lock();
         let Some(entry) = registry.domains.get_mut(&domain) else { return };
         if entry.collector.attempt != attempt || !entry.collector.fail() {

@@ -15,7 +15,9 @@ use arrow::array::{AsArray, Int64Array, RecordBatch};
 use arrow::compute;
 use arrow::datatypes::DataType;
 use arrow::datatypes::{Int16Type, Int64Type};
-use eddyline_connect::{OnError, SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, with_hint};
+use eddyline_connect::{
+    OnError, SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, with_hint,
+};
 use eddyline_env::clock;
 use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
 use eddyline_protocol::codec::ONLINE_CHANGES;
@@ -48,10 +50,12 @@ const MAX_UNRECORDED: usize = 1000;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-const SKIP_HINT: &str = "ALTER SINK ... SET on_error = 'record' skips such rows and keeps them in eddy_catalog.errors.";
+const SKIP_HINT: &str =
+    "ALTER SINK ... SET on_error = 'record' skips such rows and keeps them in eddy_catalog.errors.";
 
 /// Opens writers; `eddyline_connect::open_sink` unless a test brings its own.
-pub type OpenSink = Arc<dyn Fn(SinkWriterParams) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>> + Send + Sync>;
+pub type OpenSink =
+    Arc<dyn Fn(SinkWriterParams) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>> + Send + Sync>;
 
 /// A change of the catalog that a sink's delivery needs.
 pub enum SinkRequest {
@@ -64,7 +68,8 @@ pub enum SinkRequest {
 }
 
 /// Applies a [`SinkRequest`] durably.
-pub type AlterSink = Arc<dyn Fn(ObjectId, SinkRequest) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+pub type AlterSink =
+    Arc<dyn Fn(ObjectId, SinkRequest) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 /// Opens writers with the connectors of `eddyline_connect`.
 pub fn default_sink_opener() -> OpenSink {
@@ -107,7 +112,12 @@ impl SinkDelivery {
         stats: Arc<SinkStats>,
     ) -> Result<Option<Self>> {
         let Some(log) = node.log.clone() else { return Ok(None) };
-        let table = |id| graph.table(id).cloned().ok_or_else(|| Error::internal(format!("the plan has no state table {id}")));
+        let table = |id| {
+            graph
+                .table(id)
+                .cloned()
+                .ok_or_else(|| Error::internal(format!("the plan has no state table {id}")))
+        };
         let (changes, progress) = (table(log.changes)?, table(log.progress)?);
         Ok(Some(SinkDelivery {
             shard_registry,
@@ -124,7 +134,15 @@ impl SinkDelivery {
 
     /// Delivers until it is dropped.
     pub async fn run(self) {
-        tokio::join!(follow_columns(self.shard_registry.clone(), self.relation, self.options.clone(), self.stats.clone()), self.retry());
+        tokio::join!(
+            follow_columns(
+                self.shard_registry.clone(),
+                self.relation,
+                self.options.clone(),
+                self.stats.clone()
+            ),
+            self.retry()
+        );
     }
 
     async fn retry(mut self) {
@@ -147,8 +165,13 @@ impl SinkDelivery {
                 Err(error) = self.deliver() => error,
             };
             let config = self.shard_registry.config();
-            if error.sqlstate() == TARGET_DIVERGED && config.catalog.borrow().codec >= ONLINE_CHANGES {
-                while (config.alter_sink)(self.relation, SinkRequest::Diverged(with_hint(&error))).await.is_err() {
+            if error.sqlstate() == TARGET_DIVERGED
+                && config.catalog.borrow().codec >= ONLINE_CHANGES
+            {
+                while (config.alter_sink)(self.relation, SinkRequest::Diverged(with_hint(&error)))
+                    .await
+                    .is_err()
+                {
                     clock::sleep(INITIAL_BACKOFF).await;
                 }
             }
@@ -176,7 +199,8 @@ impl SinkDelivery {
     async fn deliver(&self) -> Result<std::convert::Infallible> {
         let mut versions = self.shard_registry.store().commits(self.progress.id);
         let mut target = self.open(&mut versions).await?;
-        let rows = metrics::counter!("eddyline_sink_rows_total", "relation" => self.relation.to_string());
+        let rows =
+            metrics::counter!("eddyline_sink_rows_total", "relation" => self.relation.to_string());
         if target.writer.batching().commits_snapshots {
             return self.deliver_snapshots(target, versions, &rows).await;
         }
@@ -185,8 +209,15 @@ impl SinkDelivery {
             versions.borrow_and_update();
             let (available, epoch) = self.available(target.next).await?;
             if !self.log.watermarks.is_empty() {
-                let unknown = || self.log.watermarks.iter().map(|(column, _)| (*column, UNKNOWN)).collect();
-                target.writer.set_event_times(&self.stats.handover.event_times(target.next + available.max(0)).unwrap_or_else(unknown));
+                let unknown =
+                    || self.log.watermarks.iter().map(|(column, _)| (*column, UNKNOWN)).collect();
+                target.writer.set_event_times(
+                    &self
+                        .stats
+                        .handover
+                        .event_times(target.next + available.max(0))
+                        .unwrap_or_else(unknown),
+                );
                 if available <= 0 {
                     target.writer.commit(target.next, epoch).await?;
                 }
@@ -200,12 +231,19 @@ impl SinkDelivery {
             }
             let batching = target.writer.batching();
             self.stats.linger_ms.fetch_max(batching.linger.as_millis() as u64, Ordering::Relaxed);
-            let waited = clock::now().duration_since(*lingering_since.get_or_insert_with(clock::now));
+            let waited =
+                clock::now().duration_since(*lingering_since.get_or_insert_with(clock::now));
             match batching.exact_end {
-                _ if batching.is_transactional => self.send_transaction(&mut target, available, epoch, &rows).await?,
-                Some(end) if available < end - target.next => self.next_version(&mut versions).await?,
+                _ if batching.is_transactional => {
+                    self.send_transaction(&mut target, available, epoch, &rows).await?
+                }
+                Some(end) if available < end - target.next => {
+                    self.next_version(&mut versions).await?
+                }
                 None if available < batching.rows as i64 && waited < batching.linger => {
-                    clock::timeout(batching.linger - waited, self.next_version(&mut versions)).await.transpose()?;
+                    clock::timeout(batching.linger - waited, self.next_version(&mut versions))
+                        .await
+                        .transpose()?;
                 }
                 _ => {
                     lingering_since = None;
@@ -214,7 +252,12 @@ impl SinkDelivery {
                     // A writer that lingers gets whole batches: the rest waits for more.
                     while given < changes.kinds.len() && (given == 0 || batching.linger.is_zero()) {
                         let batching = target.writer.batching();
-                        let part = changes.part(given, batching.exact_end.map_or(batching.rows, |end| (end - target.next) as usize));
+                        let part = changes.part(
+                            given,
+                            batching
+                                .exact_end
+                                .map_or(batching.rows, |end| (end - target.next) as usize),
+                        );
                         given += part.kinds.len();
                         self.send(&mut target, part, &rows).await?;
                     }
@@ -225,7 +268,11 @@ impl SinkDelivery {
 
     /// The number of committed changes from a position on, and the epoch that they end in.
     async fn available(&self, from: i64) -> Result<(i64, Epoch)> {
-        Ok(self.whole_progress().await?.map(|progress| (progress.next - from, progress.epoch)).unwrap_or_default())
+        Ok(self
+            .whole_progress()
+            .await?
+            .map(|progress| (progress.next - from, progress.epoch))
+            .unwrap_or_default())
     }
 
     /// See [`SinkBatching::commits_snapshots`].
@@ -243,8 +290,9 @@ impl SinkDelivery {
             let catalog = self.shard_registry.config().catalog.borrow().clone();
             let (available, epoch) = self.available(target.next).await?;
             // A replacement waits for the last commit.
-            let is_replaced =
-                catalog.staged.values().any(|owner| owner.replaces.as_ref().is_some_and(|pending| pending.old == self.relation));
+            let is_replaced = catalog.staged.values().any(|owner| {
+                owner.replaces.as_ref().is_some_and(|pending| pending.old == self.relation)
+            });
             if available <= 0 {
                 if target.next == 0 && catalog.is_visible(self.relation) {
                     target.writer.commit(0, epoch).await?;
@@ -261,17 +309,29 @@ impl SinkDelivery {
             target.writer.maintain().await?;
             match due.checked_duration_since(clock::now()) {
                 Some(left) => clock::sleep(left.min(MAINTENANCE_INTERVAL)).await,
-                None => clock::timeout(MAINTENANCE_INTERVAL, self.next_version(&mut versions)).await.unwrap_or(Ok(()))?,
+                None => clock::timeout(MAINTENANCE_INTERVAL, self.next_version(&mut versions))
+                    .await
+                    .unwrap_or(Ok(()))?,
             }
         }
     }
 
     /// Writes `count` changes, which end at a checkpoint, and commits them together.
-    async fn send_transaction(&self, target: &mut ActiveSinkWriter, count: i64, epoch: Epoch, rows: &metrics::Counter) -> Result<()> {
+    async fn send_transaction(
+        &self,
+        target: &mut ActiveSinkWriter,
+        count: i64,
+        epoch: Epoch,
+        rows: &metrics::Counter,
+    ) -> Result<()> {
         let end = target.next + count;
         while target.next < end {
             let batching = target.writer.batching();
-            let limits = SinkBatching { linger: Duration::ZERO, exact_end: batching.is_whole.then_some(end), ..batching };
+            let limits = SinkBatching {
+                linger: Duration::ZERO,
+                exact_end: batching.is_whole.then_some(end),
+                ..batching
+            };
             let mut batches = self.scan_log(target.next, limits).await?;
             if !batching.takes_small_batches || batches.is_empty() {
                 batches = vec![compute::concat_batches(&self.changes.schema, &batches)?];
@@ -281,9 +341,13 @@ impl SinkDelivery {
                     break;
                 }
                 let changes = self.changes_of(&batch, target.next)?;
-                let (mut given, wanted) = (0, changes.kinds.len().min((end - target.next) as usize));
+                let (mut given, wanted) =
+                    (0, changes.kinds.len().min((end - target.next) as usize));
                 while given < wanted {
-                    let part = changes.part(given, if batching.is_whole { wanted } else { batching.rows.min(wanted - given) });
+                    let part = changes.part(
+                        given,
+                        if batching.is_whole { wanted } else { batching.rows.min(wanted - given) },
+                    );
                     given += part.kinds.len();
                     self.send(target, part, rows).await?;
                 }
@@ -295,8 +359,14 @@ impl SinkDelivery {
     }
 
     /// Advances past changes that the target has accepted.
-    fn note_written(&self, target: &mut ActiveSinkWriter, changes: &SinkChanges, rows: &metrics::Counter) {
-        target.uncounted += changes.kinds.values().iter().filter(|kind| **kind != change::SKIPPED).count() as u64;
+    fn note_written(
+        &self,
+        target: &mut ActiveSinkWriter,
+        changes: &SinkChanges,
+        rows: &metrics::Counter,
+    ) {
+        target.uncounted +=
+            changes.kinds.values().iter().filter(|kind| **kind != change::SKIPPED).count() as u64;
         target.next = changes.end;
         if !target.writer.batching().is_transactional {
             self.note_delivered(target, rows);
@@ -346,8 +416,11 @@ impl SinkDelivery {
         let taken = writer.position(first).await?;
         let restored_end = catalog.unconfirmed_log_end(self.relation);
         let written = restored_end.unwrap_or(progress.next);
-        if let Some(taken) = taken.max(writer.batching().exact_end).filter(|taken| *taken > written) {
-            let message = format!("the target has {taken} changes of this sink, which has written only {written}");
+        if let Some(taken) = taken.max(writer.batching().exact_end).filter(|taken| *taken > written)
+        {
+            let message = format!(
+                "the target has {taken} changes of this sink, which has written only {written}"
+            );
             let hint = "After a restore the target is ahead, and new changes would be skipped. Create the sink again.";
             return Err(Error::user(TARGET_DIVERGED, message).with_hint(hint));
         }
@@ -356,11 +429,22 @@ impl SinkDelivery {
         }
         let next = taken.unwrap_or(first).max(first);
         delivered.store(next, Ordering::Relaxed);
-        Ok(ActiveSinkWriter { writer, next, uncounted: 0, keeps_position: taken.is_some(), on_error: OnError::of_sink(&self.node.spec)? })
+        Ok(ActiveSinkWriter {
+            writer,
+            next,
+            uncounted: 0,
+            keeps_position: taken.is_some(),
+            on_error: OnError::of_sink(&self.node.spec)?,
+        })
     }
 
     /// Writes a batch, in parts if the target rejects rows of it.
-    async fn send(&self, target: &mut ActiveSinkWriter, batch: SinkChanges, rows: &metrics::Counter) -> Result<()> {
+    async fn send(
+        &self,
+        target: &mut ActiveSinkWriter,
+        batch: SinkChanges,
+        rows: &metrics::Counter,
+    ) -> Result<()> {
         // A stack: the last part is sent first.
         let mut parts = vec![batch];
         while let Some(changes) = parts.pop() {
@@ -383,18 +467,29 @@ impl SinkDelivery {
                 }
                 SinkWriteOutcome::Stopped(error) => return self.stop(target, error).await,
                 // A batch of one row is not split further.
-                SinkWriteOutcome::RejectedBatch(error) => (changes.part(0, count / 2).kinds.len() % count, vec![(0, error)]),
-                SinkWriteOutcome::RejectedRows(rejected) if target.on_error == OnError::Record => (0, rejected),
-                SinkWriteOutcome::RejectedRows(rejected) => {
-                    (rejected.first().map_or(0, |(at, _)| versions_of(&changes, *at).start), rejected)
+                SinkWriteOutcome::RejectedBatch(error) => {
+                    (changes.part(0, count / 2).kinds.len() % count, vec![(0, error)])
                 }
+                SinkWriteOutcome::RejectedRows(rejected) if target.on_error == OnError::Record => {
+                    (0, rejected)
+                }
+                SinkWriteOutcome::RejectedRows(rejected) => (
+                    rejected.first().map_or(0, |(at, _)| versions_of(&changes, *at).start),
+                    rejected,
+                ),
             };
             if split_at > 0 {
                 parts.extend([changes.part(split_at, count), changes.part(0, split_at)]);
                 continue;
             }
-            let (_, error) = rejected.first().filter(|(at, _)| changes.kinds.value(*at) != change::SKIPPED).ok_or_else(no_row)?;
-            let error = error.clone().context(format_args!("the target rejects row {}", changes.end - count as i64 + rejected[0].0 as i64));
+            let (_, error) = rejected
+                .first()
+                .filter(|(at, _)| changes.kinds.value(*at) != change::SKIPPED)
+                .ok_or_else(no_row)?;
+            let error = error.clone().context(format_args!(
+                "the target rejects row {}",
+                changes.end - count as i64 + rejected[0].0 as i64
+            ));
             match target.on_error {
                 OnError::Retry => return Err(error.with_hint(SKIP_HINT)),
                 OnError::Stop => return self.stop(target, error.with_hint(SKIP_HINT)).await,
@@ -427,7 +522,9 @@ impl SinkDelivery {
                     .is_some_and(|column| column.sql_type() == eddyline_types::SqlType::Text)
         };
         let columns = &self.node.spec.columns;
-        (0..columns.len()).filter(|at| columns[*at].data_type == DataType::Utf8View && is_text(*at)).collect()
+        (0..columns.len())
+            .filter(|at| columns[*at].data_type == DataType::Utf8View && is_text(*at))
+            .collect()
     }
 
     /// Hands rejected rows to the log's writer as error records. The result has them marked as skipped.
@@ -439,10 +536,13 @@ impl SinkDelivery {
         for (at, error) in rejected {
             let versions = versions_of(&changes, at);
             let position = start + versions.start as i64;
-            let operation = if changes.kinds.value(at) == change::DELETE { "delete" } else { "put" };
+            let operation =
+                if changes.kinds.value(at) == change::DELETE { "delete" } else { "put" };
             let record = ErrorRecord {
                 kind: "sink".into(),
-                source_position: Some(format!("{{\"position\":{position},\"change\":\"{operation}\"}}")),
+                source_position: Some(format!(
+                    "{{\"position\":{position},\"change\":\"{operation}\"}}"
+                )),
                 row: Some(changes.row_json(versions.end - 1)),
                 sqlstate: error.sqlstate().0.to_owned(),
                 message: with_hint(&error),
@@ -460,7 +560,11 @@ impl SinkDelivery {
     /// Returns when all rejected rows are durable as error records.
     async fn wait_recorded(&self) {
         let mut versions = self.shard_registry.store().commits(self.progress.id);
-        while !self.stats.handover.is_recorded(self.shard_registry.store().snapshot().committed(self.progress.id)) {
+        while !self
+            .stats
+            .handover
+            .is_recorded(self.shard_registry.store().snapshot().committed(self.progress.id))
+        {
             if self.stats.handover.unrecorded() > 0 {
                 self.shard_registry.wake(self.relation.into(), None);
             }
@@ -479,7 +583,8 @@ impl SinkDelivery {
         let mut catalog = self.shard_registry.config().catalog.clone();
         loop {
             let is_ready = |catalog: &Arc<eddyline_protocol::Catalog>| {
-                catalog.incomplete_source(self.relation).is_none() && !catalog.staged.contains_key(&self.relation)
+                catalog.incomplete_source(self.relation).is_none()
+                    && !catalog.staged.contains_key(&self.relation)
             };
             let is_whole = catalog.wait_for(is_ready).await.map(drop);
             is_whole.map_err(|_| Error::cancelled("the node is stopping"))?;
@@ -497,7 +602,10 @@ impl SinkDelivery {
 
     /// Committed changes from a position on, of which there is at least one.
     async fn read(&self, from: i64, batching: SinkBatching) -> Result<SinkChanges> {
-        self.changes_of(&compute::concat_batches(&self.changes.schema, &self.scan_log(from, batching).await?)?, from)
+        self.changes_of(
+            &compute::concat_batches(&self.changes.schema, &self.scan_log(from, batching).await?)?,
+            from,
+        )
     }
 
     /// The log's rows from a position on. No batch is empty.
@@ -509,8 +617,17 @@ impl SinkDelivery {
             None => (batching.rows.saturating_add(1), LINGER_BYTES),
         };
         let snapshot = self.shard_registry.store().snapshot();
-        let start = self.changes.key_codec()?.encode(&[Arc::new(Int64Array::from(vec![from]))], 1)?.value(0).to_vec();
-        let options = ScanOptions { range: (Bound::Included(start), Bound::Unbounded), limit: Some(limit), ..ScanOptions::default() };
+        let start = self
+            .changes
+            .key_codec()?
+            .encode(&[Arc::new(Int64Array::from(vec![from]))], 1)?
+            .value(0)
+            .to_vec();
+        let options = ScanOptions {
+            range: (Bound::Included(start), Bound::Unbounded),
+            limit: Some(limit),
+            ..ScanOptions::default()
+        };
         let mut scan = snapshot.scan(self.changes.id, snapshot.committed(self.changes.id), options);
         let (mut batches, mut bytes) = (Vec::new(), 0);
         while let Some(batch) = scan.next().await {
@@ -528,16 +645,25 @@ impl SinkDelivery {
     fn changes_of(&self, all: &RecordBatch, from: i64) -> Result<SinkChanges> {
         let kinds = all.column(1).as_primitive::<Int16Type>();
         // The old and new version of a row are sent in the same batch.
-        let whole = if kinds.values().last() == Some(&change::BEFORE) { all.num_rows() - 1 } else { all.num_rows() };
+        let whole = if kinds.values().last() == Some(&change::BEFORE) {
+            all.num_rows() - 1
+        } else {
+            all.num_rows()
+        };
         let positions = all.column(0).as_primitive::<Int64Type>();
-        if whole == 0 || positions.value(0) != from || positions.value(whole - 1) != from + whole as i64 - 1 {
-            let message = format!("the log of sink {} has a gap after position {from}", self.relation);
+        if whole == 0
+            || positions.value(0) != from
+            || positions.value(whole - 1) != from + whole as i64 - 1
+        {
+            let message =
+                format!("the log of sink {} has a gap after position {from}", self.relation);
             return Err(Error::corruption(message));
         }
         let columns: Vec<usize> = (SinkLog::OWN_COLUMNS..all.num_columns()).collect();
         let mut rows = all.project(&columns)?.slice(0, whole);
         for at in self.text_views() {
-            let (mut fields, mut columns) = (rows.schema().fields().to_vec(), rows.columns().to_vec());
+            let (mut fields, mut columns) =
+                (rows.schema().fields().to_vec(), rows.columns().to_vec());
             fields[at] = Arc::new(fields[at].as_ref().clone().with_data_type(DataType::Utf8));
             columns[at] = arrow::compute::cast(&columns[at], &DataType::Utf8)?;
             rows = RecordBatch::try_new(Arc::new(arrow::datatypes::Schema::new(fields)), columns)?;
@@ -547,14 +673,22 @@ impl SinkDelivery {
 }
 
 /// Replaces a sink with `auto.schema.change` when its relation gets a column.
-async fn follow_columns(registry: Arc<ShardRegistry>, sink: ObjectId, mut options: watch::Receiver<ConnectorSpec>, stats: Arc<SinkStats>) {
+async fn follow_columns(
+    registry: Arc<ShardRegistry>,
+    sink: ObjectId,
+    mut options: watch::Receiver<ConnectorSpec>,
+    stats: Arc<SinkStats>,
+) {
     let mut catalog = registry.config().catalog.clone();
     while options.wait_for(|spec| spec.options.contains_key(AUTO_SCHEMA_CHANGE)).await.is_ok()
         && catalog.wait_for(|catalog| catalog.sink_with_new_columns(sink).is_some()).await.is_ok()
     {
         let began = clock::now();
         if let Err(error) = (registry.config().alter_sink)(sink, SinkRequest::AddColumns).await {
-            stats.last_error.lock().get_or_insert(error.context("a new column is not delivered yet"));
+            stats
+                .last_error
+                .lock()
+                .get_or_insert(error.context("a new column is not delivered yet"));
         }
         clock::sleep((INITIAL_BACKOFF + began.elapsed()) * 4).await;
     }

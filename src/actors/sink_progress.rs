@@ -21,9 +21,16 @@ impl SinkProgressRow {
     pub async fn read(store: &Store, table: TableId) -> Result<Option<Self>> {
         let snapshot = store.snapshot();
         let mut rows = snapshot.scan(table, snapshot.committed(table), ScanOptions::default());
-        let Some(batch) = rows.next().await.transpose()?.filter(|b| b.num_rows() > 0) else { return Ok(None) };
+        let Some(batch) = rows.next().await.transpose()?.filter(|b| b.num_rows() > 0) else {
+            return Ok(None);
+        };
         let value = |column: usize| batch.column(column).as_primitive::<Int64Type>().value(0);
-        Ok(Some(SinkProgressRow { next: value(0), first: value(1), created_epoch: value(2), epoch: snapshot.committed(table) }))
+        Ok(Some(SinkProgressRow {
+            next: value(0),
+            first: value(1),
+            created_epoch: value(2),
+            epoch: snapshot.committed(table),
+        }))
     }
 }
 

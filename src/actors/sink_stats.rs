@@ -57,7 +57,10 @@ impl SinkStats {
     }
 
     pub(crate) fn detail(&self, job: JobId) -> SinkDetail {
-        let (written, taken) = (self.handover.written.load(Ordering::Relaxed), self.handover.delivered.load(Ordering::Relaxed));
+        let (written, taken) = (
+            self.handover.written.load(Ordering::Relaxed),
+            self.handover.delivered.load(Ordering::Relaxed),
+        );
         SinkDetail {
             job,
             delivered: get(&self.delivered),

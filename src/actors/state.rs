@@ -59,9 +59,25 @@ pub struct StateReader {
 
 impl StateReader {
     /// A reader of `tables` for the shard that owns `vnodes`, starting from `base`. `inline`: no I/O on the shared runtime.
-    pub fn new(store: Store, tables: BTreeMap<TableId, Arc<TableDesc>>, vnodes: Range<VNode>, inline: bool, base: Epoch) -> Self {
-        let gate = WriteAdmission { store: store.clone(), tables: tables.keys().copied().collect() };
-        StateReader { store, gate, tables, vnodes, inline, read_aheads: Default::default(), base, last_barrier: base }
+    pub fn new(
+        store: Store,
+        tables: BTreeMap<TableId, Arc<TableDesc>>,
+        vnodes: Range<VNode>,
+        inline: bool,
+        base: Epoch,
+    ) -> Self {
+        let gate =
+            WriteAdmission { store: store.clone(), tables: tables.keys().copied().collect() };
+        StateReader {
+            store,
+            gate,
+            tables,
+            vnodes,
+            inline,
+            read_aheads: Default::default(),
+            base,
+            last_barrier: base,
+        }
     }
 
     pub fn store(&self) -> &Store {
@@ -73,26 +89,50 @@ impl StateReader {
     }
 
     pub fn table(&self, id: TableId) -> Result<&Arc<TableDesc>> {
-        self.tables.get(&id).ok_or_else(|| Error::internal(format!("table {id} is not a table of this job")))
+        self.tables
+            .get(&id)
+            .ok_or_else(|| Error::internal(format!("table {id} is not a table of this job")))
     }
 
     /// Serves a request in one or more parts; the last one is flagged.
-    pub async fn answer(&self, request: StateRequest) -> Result<BoxStream<'static, Result<StateRows>>> {
+    pub async fn answer(
+        &self,
+        request: StateRequest,
+    ) -> Result<BoxStream<'static, Result<StateRows>>> {
         match request {
             StateRequest::Load(table) => self.load(table, self.range(None)),
-            StateRequest::LoadShared(table) => self.load(table, (Bound::Unbounded, Bound::Unbounded)),
+            StateRequest::LoadShared(table) => {
+                self.load(table, (Bound::Unbounded, Bound::Unbounded))
+            }
             StateRequest::Range { table, range, limit, reverse } => {
-                let rows = self.read(table, ScanOptions { range, reverse, ..ScanOptions::default() }, (limit, usize::MAX)).await?;
+                let rows = self
+                    .read(
+                        table,
+                        ScanOptions { range, reverse, ..ScanOptions::default() },
+                        (limit, usize::MAX),
+                    )
+                    .await?;
                 Ok(futures::stream::once(async { Ok(rows) }).boxed())
             }
             StateRequest::Read { table, position, limit } => {
-                let rows =
-                    self.read(table, ScanOptions { range: self.range(position), ..ScanOptions::default() }, (limit, PAGE_BYTES)).await?;
+                let rows = self
+                    .read(
+                        table,
+                        ScanOptions { range: self.range(position), ..ScanOptions::default() },
+                        (limit, PAGE_BYTES),
+                    )
+                    .await?;
                 Ok(futures::stream::once(async { Ok(rows) }).boxed())
             }
             StateRequest::Backfill { table, progress, columns, position, limit } => {
-                let read_ahead = (!self.inline).then(|| self.read_aheads.lock().entry(progress).or_default().clone());
-                let options = ScanOptions { range: self.range(position), columns: Some(columns), read_ahead, ..ScanOptions::default() };
+                let read_ahead = (!self.inline)
+                    .then(|| self.read_aheads.lock().entry(progress).or_default().clone());
+                let options = ScanOptions {
+                    range: self.range(position),
+                    columns: Some(columns),
+                    read_ahead,
+                    ..ScanOptions::default()
+                };
                 let rows = self.read(table, options, (limit, PAGE_BYTES)).await?;
                 if rows.last {
                     self.read_aheads.lock().remove(&progress);
@@ -104,28 +144,51 @@ impl StateReader {
                 Ok(futures::stream::once(async { Ok(rows) }).boxed())
             }
             StateRequest::Prefixes { table, prefixes } => self.prefixes(table, prefixes),
-            StateRequest::Lookup { table, prefixes, are_keys, columns } => self.lookup(table, prefixes, are_keys, columns).await,
+            StateRequest::Lookup { table, prefixes, are_keys, columns } => {
+                self.lookup(table, prefixes, are_keys, columns).await
+            }
             StateRequest::Function(channel) => {
-                clock::timeout(FUNCTION_WAIT, std::future::poll_fn(|cx| channel.poll_settled(cx))).await;
+                clock::timeout(FUNCTION_WAIT, std::future::poll_fn(|cx| channel.poll_settled(cx)))
+                    .await;
                 Ok(futures::stream::empty().boxed())
             }
         }
     }
 
-    fn load(&self, table: TableId, range: KeyRange) -> Result<BoxStream<'static, Result<StateRows>>> {
+    fn load(
+        &self,
+        table: TableId,
+        range: KeyRange,
+    ) -> Result<BoxStream<'static, Result<StateRows>>> {
         let desc = self.table(table)?;
-        let end = StateRows { table, rows: RecordBatch::new_empty(desc.schema.clone()), keys: None, last: true };
+        let end = StateRows {
+            table,
+            rows: RecordBatch::new_empty(desc.schema.clone()),
+            keys: None,
+            last: true,
+        };
         let end = futures::stream::once(async { Ok(end) });
         if self.base == Epoch::ZERO {
             return Ok(end.boxed());
         }
         let rows = self.scan(table, self.base, ScanOptions { range, ..ScanOptions::default() });
-        Ok(rows.map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false })).chain(end).boxed())
+        Ok(rows
+            .map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false }))
+            .chain(end)
+            .boxed())
     }
 
-    async fn read(&self, table: TableId, options: ScanOptions, (limit, max_bytes): (usize, usize)) -> Result<StateRows> {
+    async fn read(
+        &self,
+        table: TableId,
+        options: ScanOptions,
+        (limit, max_bytes): (usize, usize),
+    ) -> Result<StateRows> {
         let stored = &self.table(table)?.schema;
-        let schema = options.columns.as_ref().map_or_else(|| Ok(stored.clone()), |columns| stored.project(columns).map(Arc::new))?;
+        let schema = options
+            .columns
+            .as_ref()
+            .map_or_else(|| Ok(stored.clone()), |columns| stored.project(columns).map(Arc::new))?;
         let options = ScanOptions { limit: Some(limit), with_keys: true, ..options };
         let mut scan = self.scan(table, self.last_barrier, options);
         let (mut batches, mut keys, mut bytes) = (Vec::new(), Vec::new(), 0);
@@ -136,12 +199,16 @@ impl StateReader {
             bytes += eddyline_types::chunk::slice_bytes(&batch);
             let columns = batch.num_columns() - 1;
             keys.push(batch.column(columns).clone());
-            batches.push(batch.project(&(0..columns).collect::<Vec<_>>())?.with_schema(schema.clone())?);
+            batches.push(
+                batch.project(&(0..columns).collect::<Vec<_>>())?.with_schema(schema.clone())?,
+            );
         }
         let rows = compute::concat_batches(&schema, &batches)?;
         let keys = match keys.as_slice() {
             [] => BinaryArray::from_iter_values(std::iter::empty::<&[u8]>()),
-            keys => binary(compute::concat(&keys.iter().map(|k| k.as_ref() as &dyn Array).collect::<Vec<_>>())?)?,
+            keys => binary(compute::concat(
+                &keys.iter().map(|k| k.as_ref() as &dyn Array).collect::<Vec<_>>(),
+            )?)?,
         };
         let last = rows.num_rows() < limit && bytes < max_bytes;
         Ok(StateRows { table, rows, keys: Some(keys), last })
@@ -151,14 +218,24 @@ impl StateReader {
         let desc = self.table(table)?;
         if self.last_barrier == Epoch::ZERO || keys.is_empty() {
             let none = BinaryArray::from_iter_values(std::iter::empty::<&[u8]>());
-            return Ok(StateRows { table, rows: RecordBatch::new_empty(desc.schema.clone()), keys: Some(none), last: true });
+            return Ok(StateRows {
+                table,
+                rows: RecordBatch::new_empty(desc.schema.clone()),
+                keys: Some(none),
+                last: true,
+            });
         }
-        let (snapshot, epoch, schema) = (self.store.snapshot(), self.last_barrier, desc.schema.clone());
+        let (snapshot, epoch, schema) =
+            (self.store.snapshot(), self.last_barrier, desc.schema.clone());
         let read = async move {
             let (mut found, mut rows) = (Vec::new(), Vec::new());
             for part in parts(&keys) {
                 let (positions, batch) = snapshot.get(table, epoch, &part, None).await?;
-                found.push(compute::take(&part, &UInt64Array::from_iter_values(positions.into_iter().map(|p| p as u64)), None)?);
+                found.push(compute::take(
+                    &part,
+                    &UInt64Array::from_iter_values(positions.into_iter().map(|p| p as u64)),
+                    None,
+                )?);
                 rows.push(batch);
             }
             let found = compute::concat(&found.iter().map(|k| k.as_ref()).collect::<Vec<_>>())?;
@@ -167,7 +244,9 @@ impl StateReader {
         let (keys, rows) = if self.inline {
             read.await?
         } else {
-            spawn::state_read(read).await.map_err(|e| Error::internal(format!("a state read ended: {e}")))??
+            spawn::state_read(read)
+                .await
+                .map_err(|e| Error::internal(format!("a state read ended: {e}")))??
         };
         Ok(StateRows { table, rows, keys: Some(keys), last: true })
     }
@@ -180,25 +259,46 @@ impl StateReader {
         columns: Vec<usize>,
     ) -> Result<BoxStream<'static, Result<StateRows>>> {
         if self.last_barrier > Epoch::ZERO
-            && let Some(rows) = self.store.snapshot().scan_dense(table, self.last_barrier, &keys, &columns)?
+            && let Some(rows) =
+                self.store.snapshot().scan_dense(table, self.last_barrier, &keys, &columns)?
         {
             let end = StateRows {
                 table,
-                rows: RecordBatch::new_empty(Arc::new(self.table(table)?.schema.project(&columns)?)),
+                rows: RecordBatch::new_empty(Arc::new(
+                    self.table(table)?.schema.project(&columns)?,
+                )),
                 keys: None,
                 last: true,
             };
-            let rows =
-                self.ahead("state-prefixes", rows).map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false }));
+            let rows = self.ahead("state-prefixes", rows).map(move |batch| {
+                batch.map(|rows| StateRows { table, rows, keys: None, last: false })
+            });
             return Ok(rows.chain(futures::stream::iter([Ok(end)])).boxed());
         }
-        let parts = if are_keys { futures::stream::iter([self.get(table, keys).await]).boxed() } else { self.prefixes(table, keys)? };
-        Ok(parts.map(move |part| part.and_then(|part| Ok(StateRows { rows: part.rows.project(&columns)?, ..part }))).boxed())
+        let parts = if are_keys {
+            futures::stream::iter([self.get(table, keys).await]).boxed()
+        } else {
+            self.prefixes(table, keys)?
+        };
+        Ok(parts
+            .map(move |part| {
+                part.and_then(|part| Ok(StateRows { rows: part.rows.project(&columns)?, ..part }))
+            })
+            .boxed())
     }
 
-    fn prefixes(&self, table: TableId, prefixes: BinaryArray) -> Result<BoxStream<'static, Result<StateRows>>> {
+    fn prefixes(
+        &self,
+        table: TableId,
+        prefixes: BinaryArray,
+    ) -> Result<BoxStream<'static, Result<StateRows>>> {
         let desc = self.table(table)?;
-        let end = StateRows { table, rows: RecordBatch::new_empty(desc.schema.clone()), keys: None, last: true };
+        let end = StateRows {
+            table,
+            rows: RecordBatch::new_empty(desc.schema.clone()),
+            keys: None,
+            last: true,
+        };
         let end = futures::stream::once(async { Ok(end) });
         if self.last_barrier == Epoch::ZERO {
             return Ok(end.boxed());
@@ -207,15 +307,21 @@ impl StateReader {
         let reads = futures::stream::iter(parts(&prefixes)).then(move |part| {
             let snapshot = snapshot.clone();
             async move {
-                if let Some(rows) = snapshot.get_prefixes(table, epoch, &part, BLOCKS_PER_READ).await.transpose() {
+                if let Some(rows) =
+                    snapshot.get_prefixes(table, epoch, &part, BLOCKS_PER_READ).await.transpose()
+                {
                     return futures::stream::iter([rows]).boxed();
                 }
-                let ranges = part.iter().flatten().map(|prefix| prefix_range(prefix.to_vec())).collect();
+                let ranges =
+                    part.iter().flatten().map(|prefix| prefix_range(prefix.to_vec())).collect();
                 snapshot.scan_ranges(table, epoch, ranges, ScanOptions::default())
             }
         });
         let rows = self.ahead("state-prefixes", reads.flatten().boxed());
-        Ok(rows.map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false })).chain(end).boxed())
+        Ok(rows
+            .map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false }))
+            .chain(end)
+            .boxed())
     }
 
     /// All rows of a table of this job, whatever vnode they are on (source offsets).
@@ -234,7 +340,12 @@ impl StateReader {
         (start, Bound::Excluded(self.vnodes.end.to_be_bytes().to_vec()))
     }
 
-    fn scan(&self, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
+    fn scan(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+        options: ScanOptions,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
         self.ahead("state-scan", self.store.snapshot().scan(table, epoch, options))
     }
 
@@ -257,15 +368,23 @@ impl StateReader {
                 }
             }
         });
-        futures::stream::unfold(rx, |mut rx| async { rx.recv().await.map(|batch| (batch, rx)) }).boxed()
+        futures::stream::unfold(rx, |mut rx| async { rx.recv().await.map(|batch| (batch, rx)) })
+            .boxed()
     }
 }
 
 /// Splits keys into batches of `KEYS_PER_READ`.
 fn parts(keys: &BinaryArray) -> Vec<BinaryArray> {
-    (0..keys.len()).step_by(KEYS_PER_READ).map(|at| keys.slice(at, KEYS_PER_READ.min(keys.len() - at))).collect()
+    (0..keys.len())
+        .step_by(KEYS_PER_READ)
+        .map(|at| keys.slice(at, KEYS_PER_READ.min(keys.len() - at)))
+        .collect()
 }
 
 fn binary(array: ArrayRef) -> Result<BinaryArray> {
-    array.as_any().downcast_ref::<BinaryArray>().cloned().ok_or_else(|| Error::internal("keys are not binary"))
+    array
+        .as_any()
+        .downcast_ref::<BinaryArray>()
+        .cloned()
+        .ok_or_else(|| Error::internal("keys are not binary"))
 }

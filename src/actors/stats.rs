@@ -83,7 +83,14 @@ impl JobMetrics {
 
     /// Adds what changed since the last call.
     pub fn report(&mut self, stats: &ShardStats) {
-        let now = [&stats.busy_nanos, &stats.blocked_nanos, &stats.alignment_nanos, &stats.state_bytes, &stats.errors].map(get);
+        let now = [
+            &stats.busy_nanos,
+            &stats.blocked_nanos,
+            &stats.alignment_nanos,
+            &stats.state_bytes,
+            &stats.errors,
+        ]
+        .map(get);
         let grown = |i: usize| now[i].saturating_sub(self.reported[i]);
         self.busy.increment(grown(0) as f64 / 1e9);
         self.blocked.increment(grown(1) as f64 / 1e9);
@@ -150,13 +157,18 @@ impl OperatorStats {
         if latest.is_empty() {
             return;
         }
-        let total = |all: &[WatermarkStatus]| all.iter().map(|status| status.late_rows).sum::<u64>();
+        let total =
+            |all: &[WatermarkStatus]| all.iter().map(|status| status.late_rows).sum::<u64>();
         let mut reported = self.watermarks.lock();
-        metrics::counter!("eddyline_late_rows_total", "job" => job.to_owned()).increment(total(&latest).saturating_sub(total(&reported)));
+        metrics::counter!("eddyline_late_rows_total", "job" => job.to_owned())
+            .increment(total(&latest).saturating_sub(total(&reported)));
         let (rows, times) = &mut *self.watermark_times.lock();
         let has_rows = std::mem::replace(rows, get(&self.rows_in)) < *rows;
         times.resize_with(latest.len(), Default::default);
-        times.iter_mut().zip(reported.iter().zip(&latest)).for_each(|(time, (before, now))| time.update(before, now, has_rows));
+        times
+            .iter_mut()
+            .zip(reported.iter().zip(&latest))
+            .for_each(|(time, (before, now))| time.update(before, now, has_rows));
         *reported = latest;
     }
 
@@ -185,11 +197,21 @@ pub(crate) fn get(counter: &AtomicU64) -> u64 {
 pub(crate) fn add_to_job(job: &mut JobStats, shard: &ShardStats, is_entry: bool, is_output: bool) {
     job.shards += 1;
     // A stalled call explains more than a slow one.
-    let stalled = shard.call_queues.iter().find_map(|queue| queue.failing_since().and_then(|_| queue.outage()));
-    let stalled = stalled.or_else(|| shard.function_channels.iter().find_map(|channel| Some(channel.current_stall()?.reason)));
-    job.outage = stalled.or(job.outage.take()).or_else(|| shard.call_queues.iter().find_map(|queue| queue.outage()));
-    let has_backlog = shard.function_channels.iter().any(|channel| channel.backlog_since().is_some());
-    job.outage = job.outage.take().or_else(|| has_backlog.then(|| "it is catching up on rows that waited for a function".to_owned()));
+    let stalled = shard
+        .call_queues
+        .iter()
+        .find_map(|queue| queue.failing_since().and_then(|_| queue.outage()));
+    let stalled = stalled.or_else(|| {
+        shard.function_channels.iter().find_map(|channel| Some(channel.current_stall()?.reason))
+    });
+    job.outage = stalled
+        .or(job.outage.take())
+        .or_else(|| shard.call_queues.iter().find_map(|queue| queue.outage()));
+    let has_backlog =
+        shard.function_channels.iter().any(|channel| channel.backlog_since().is_some());
+    job.outage = job.outage.take().or_else(|| {
+        has_backlog.then(|| "it is catching up on rows that waited for a function".to_owned())
+    });
     job.errors += get(&shard.errors);
     if is_entry {
         job.rows_in += get(&shard.rows_in);

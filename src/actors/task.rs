@@ -116,7 +116,10 @@ impl ShardTask {
             let blocked = self.ctx.outputs.blocked_nanos - blocked;
             let away = self.ctx.yielded_nanos - away;
             let stats = &self.ctx.stats;
-            add(&stats.busy_nanos, (clock::monotonic_nanos() - start).saturating_sub(blocked + away));
+            add(
+                &stats.busy_nanos,
+                (clock::monotonic_nanos() - start).saturating_sub(blocked + away),
+            );
             add(&stats.blocked_nanos, blocked);
             if !goes_on {
                 return Ok(());
@@ -129,7 +132,9 @@ impl ShardTask {
         if let ShardInput::Source(source) = &mut self.input {
             let mut rows = self.ctx.reader.scan_all(source.offsets_table());
             while let Some(batch) = rows.next().await {
-                batch.and_then(|b| source.restore(&b)).map_err(ShardFailure::of_shard(&self.identity.head_label))?;
+                batch
+                    .and_then(|b| source.restore(&b))
+                    .map_err(ShardFailure::of_shard(&self.identity.head_label))?;
             }
         }
         Ok(())
@@ -139,7 +144,9 @@ impl ShardTask {
     async fn next(&mut self) -> Result<ShardEvent, ShardFailure> {
         if self.input.is_open() {
             let input_event = self.input.wait(self.ctx.reader.gate()).await;
-            return input_event.map(ShardEvent::Input).map_err(ShardFailure::of_shard(&self.identity.head_label));
+            return input_event
+                .map(ShardEvent::Input)
+                .map_err(ShardFailure::of_shard(&self.identity.head_label));
         }
         let mut has_yielded = false;
         loop {
@@ -161,7 +168,9 @@ impl ShardTask {
             let takes_input = self.started && !matches!(self.activity, SourceActivity::Holding(_));
             if takes_input {
                 let input_event = self.input.poll_now(self.ctx.reader.gate());
-                if let Some(input_event) = input_event.map_err(ShardFailure::of_shard(&self.identity.head_label))? {
+                if let Some(input_event) =
+                    input_event.map_err(ShardFailure::of_shard(&self.identity.head_label))?
+                {
                     return Ok(ShardEvent::Input(input_event));
                 }
                 if self.chain.has_background_work() && !self.ctx.is_cancelled() {
@@ -173,7 +182,11 @@ impl ShardTask {
                 continue;
             }
             let gate = self.ctx.reader.gate().clone();
-            let next_timer = if self.started && !self.woke && !self.ctx.is_cancelled() { self.chain.next_timer() } else { None };
+            let next_timer = if self.started && !self.woke && !self.ctx.is_cancelled() {
+                self.chain.next_timer()
+            } else {
+                None
+            };
             tokio::select! {
                 biased;
                 input = self.inbox.recv() => {
@@ -194,7 +207,9 @@ impl ShardTask {
     fn accept(&mut self, input: MailboxMessage) -> Result<Option<ShardEvent>, ShardFailure> {
         match input {
             MailboxMessage::Deliver { channel, message } => {
-                self.aligner.push(channel, message, clock::monotonic_nanos()).map_err(ShardFailure::of_shard(&self.identity.head_label))?;
+                self.aligner
+                    .push(channel, message, clock::monotonic_nanos())
+                    .map_err(ShardFailure::of_shard(&self.identity.head_label))?;
                 Ok(None)
             }
             MailboxMessage::Relay(injected, jobs) => Ok(Some(ShardEvent::Relay(injected, jobs))),
@@ -208,8 +223,12 @@ impl ShardTask {
         // passed that barrier. All shards of the job are registered by now.
         let edges = std::mem::take(&mut self.edges);
         self.connect(edges).map_err(ShardFailure::of_shard("Dispatch"))?;
-        self.is_state_written &=
-            !matches!(event, ShardEvent::Aligned(AlignedInput::Chunk { .. }) | ShardEvent::Input(_) | ShardEvent::Background);
+        self.is_state_written &= !matches!(
+            event,
+            ShardEvent::Aligned(AlignedInput::Chunk { .. })
+                | ShardEvent::Input(_)
+                | ShardEvent::Background
+        );
         match event {
             ShardEvent::Aligned(AlignedInput::Chunk { port, chunk, permit }) => {
                 add(&self.ctx.stats.rows_in, chunk.num_rows() as u64);
@@ -218,27 +237,44 @@ impl ShardTask {
                         self.apply_difference(None).await?;
                     }
                 } else {
-                    self.chain.push(0, port, chunk, &mut self.ctx).await.or_else(|failure| self.isolate_failure(failure))?;
+                    self.chain
+                        .push(0, port, chunk, &mut self.ctx)
+                        .await
+                        .or_else(|failure| self.isolate_failure(failure))?;
                 }
                 drop(permit);
             }
             ShardEvent::Barrier(injected) => return self.barrier(injected, Vec::new()).await,
-            ShardEvent::Aligned(AlignedInput::Barrier(injected, watermarks)) => return self.barrier(injected, watermarks).await,
-            ShardEvent::Evict => self.measure(true).or_else(|failure| self.isolate_failure(failure))?,
+            ShardEvent::Aligned(AlignedInput::Barrier(injected, watermarks)) => {
+                return self.barrier(injected, watermarks).await;
+            }
+            ShardEvent::Evict => {
+                self.measure(true).or_else(|failure| self.isolate_failure(failure))?
+            }
             ShardEvent::Timer => self.enter(0, true),
             ShardEvent::Relay(injected, jobs) => {
                 let mutation = injected.barrier.mutation.as_deref();
-                self.connect(self.attached(mutation)).map_err(ShardFailure::of_shard("Dispatch"))?;
+                self.connect(self.attached(mutation))
+                    .map_err(ShardFailure::of_shard("Dispatch"))?;
                 self.ctx.outputs.relay(&injected, &jobs);
                 mutation.into_iter().for_each(|mutation| self.ctx.outputs.detach(mutation));
             }
-            ShardEvent::Input(event) if matches!(self.activity, SourceActivity::Asleep) && event.has_rows() => {
+            ShardEvent::Input(event)
+                if matches!(self.activity, SourceActivity::Asleep) && event.has_rows() =>
+            {
                 self.activity = SourceActivity::Holding(Box::new(event));
                 self.enter(0, true);
             }
-            ShardEvent::Input(input_event) => self.input_event(input_event).await.or_else(|failure| self.isolate_failure(failure))?,
+            ShardEvent::Input(input_event) => self
+                .input_event(input_event)
+                .await
+                .or_else(|failure| self.isolate_failure(failure))?,
             ShardEvent::Background => {
-                let rows = self.chain.background(&mut self.ctx).await.or_else(|failure| self.isolate_failure(failure).map(|()| 0))?;
+                let rows = self
+                    .chain
+                    .background(&mut self.ctx)
+                    .await
+                    .or_else(|failure| self.isolate_failure(failure).map(|()| 0))?;
                 let is_done = !self.chain.has_background_work();
                 // Its completion is reported with a barrier, so one is needed even if no row came.
                 self.enter(rows, is_done);
@@ -250,7 +286,9 @@ impl ShardTask {
 
     /// After an operator's own failure the shard keeps passing barriers, so that meta can detach its job without a rollback.
     fn isolate_failure(&self, failure: ShardFailure) -> Result<(), ShardFailure> {
-        if !self.chain.is_broken() || !self.shard_registry.operator_failed(self.identity.job, &failure) {
+        if !self.chain.is_broken()
+            || !self.shard_registry.operator_failed(self.identity.job, &failure)
+        {
             return Err(failure);
         }
         self.ctx.is_cancelled.store(true, Ordering::Relaxed);
@@ -280,16 +318,16 @@ impl ShardTask {
                 self.ctx.errors.take(&self.identity.head, &mut batch.errors);
                 if matches!(&self.input, ShardInput::Source(source) if source.has_watermark()) {
                     let progress = batch.complete_progress();
-                    self.chain.observe(IngestEvent::Batch(progress.read_at.unwrap_or(read_at), progress));
+                    self.chain
+                        .observe(IngestEvent::Batch(progress.read_at.unwrap_or(read_at), progress));
                     if batch.outage.is_some() || batch.holds_watermark {
                         self.chain.observe(IngestEvent::Interrupted);
                     }
                 }
                 if rows > 0 {
                     let chunk = match batch.weights.take() {
-                        Some(weights) => {
-                            Chunk::new(batch.rows, weights.into()).map_err(ShardFailure::of_shard(&self.identity.head_label))?
-                        }
+                        Some(weights) => Chunk::new(batch.rows, weights.into())
+                            .map_err(ShardFailure::of_shard(&self.identity.head_label))?,
                         None => Chunk::append_only(batch.rows),
                     };
                     self.chain.push(0, 0, chunk, &mut self.ctx).await?;
@@ -299,10 +337,15 @@ impl ShardTask {
                     source.advance(batch.offsets, batch.ends, batch.outage);
                     source.is_open = batch.is_open;
                     source.charge_backlog(rows, batch.is_caught_up);
-                    self.ctx.stats.backfill.lock().caught_up_readers |= u64::from(batch.is_caught_up);
+                    self.ctx.stats.backfill.lock().caught_up_readers |=
+                        u64::from(batch.is_caught_up);
                     if source.is_cdc() {
                         // These rows are few but large, so they must not be buffered.
-                        self.ctx.outputs.flush().await.map_err(ShardFailure::of_shard("Dispatch"))?;
+                        self.ctx
+                            .outputs
+                            .flush()
+                            .await
+                            .map_err(ShardFailure::of_shard("Dispatch"))?;
                     }
                 }
             }
@@ -311,19 +354,28 @@ impl ShardTask {
     }
 
     /// Processes the input that has waited for this barrier. Returns the statements that wait for its epoch.
-    async fn waiting_input(&mut self, epoch: Epoch) -> Result<Vec<oneshot::Sender<Result<Epoch>>>, ShardFailure> {
+    async fn waiting_input(
+        &mut self,
+        epoch: Epoch,
+    ) -> Result<Vec<oneshot::Sender<Result<Epoch>>>, ShardFailure> {
         self.woke = true;
         match std::mem::take(&mut self.activity) {
             SourceActivity::Holding(event) => self.input_event(*event).await?,
             activity => self.activity = activity,
         }
         while self.input.is_open() {
-            let event = self.input.wait(self.ctx.reader.gate()).await.map_err(ShardFailure::of_shard(&self.identity.head_label))?;
+            let event = self
+                .input
+                .wait(self.ctx.reader.gate())
+                .await
+                .map_err(ShardFailure::of_shard(&self.identity.head_label))?;
             self.input_event(event).await?;
         }
-        let statements = if let ShardInput::Dml(queue) = &self.input { queue.take(epoch) } else { Vec::new() };
+        let statements =
+            if let ShardInput::Dml(queue) = &self.input { queue.take(epoch) } else { Vec::new() };
         if !statements.is_empty() {
-            let progress = ReadProgress { backlog: vec![STATEMENTS.to_owned()], ..ReadProgress::default() };
+            let progress =
+                ReadProgress { backlog: vec![STATEMENTS.to_owned()], ..ReadProgress::default() };
             self.chain.observe(IngestEvent::Batch(clock::unix_micros(), &progress));
         }
         let mut replies = Vec::new();
@@ -352,13 +404,18 @@ impl ShardTask {
     fn enter(&mut self, rows: usize, wakes: bool) {
         if !self.woke && (rows > 0 || wakes) {
             self.woke = true;
-            self.shard_registry.wake(self.identity.job, self.started.then(|| Epoch(get(&self.ctx.stats.epoch))));
+            self.shard_registry
+                .wake(self.identity.job, self.started.then(|| Epoch(get(&self.ctx.stats.epoch))));
         }
         self.entered += rows as u64;
         add(&self.ctx.stats.rows_in, rows as u64);
     }
 
-    async fn barrier(&mut self, injected: Arc<InjectedBarrier>, watermarks: Vec<Watermark>) -> Result<bool, ShardFailure> {
+    async fn barrier(
+        &mut self,
+        injected: Arc<InjectedBarrier>,
+        watermarks: Vec<Watermark>,
+    ) -> Result<bool, ShardFailure> {
         let barrier = &injected.barrier;
         failpoint::hit_labelled("actors_barrier", &self.identity.job.to_string());
         // A watermark would make the rest late.
@@ -370,9 +427,14 @@ impl ShardTask {
         self.ctx.reader.last_barrier = barrier.epoch;
         self.apply_options(barrier);
         let is_reading = self.started && self.throttle.is_some() && !self.chain.is_backfilled();
-        self.chain.set_backfilling(self.shard_registry.note_backfilling(self.identity.job, barrier.epoch, is_reading));
+        self.chain.set_backfilling(self.shard_registry.note_backfilling(
+            self.identity.job,
+            barrier.epoch,
+            is_reading,
+        ));
         let closed = self.chain.barrier(barrier, watermarks, &mut self.ctx).await;
-        let watermarks = closed.or_else(|failure| self.isolate_failure(failure).map(|()| Vec::new()))?;
+        let watermarks =
+            closed.or_else(|failure| self.isolate_failure(failure).map(|()| Vec::new()))?;
         if self.chain.take_changed() {
             // Meta takes a checkpoint after an epoch with rows.
             self.entered = self.entered.max(1);
@@ -380,7 +442,8 @@ impl ShardTask {
         self.is_state_written = barrier.is_checkpoint() && self.difference.is_none();
         self.ctx.outputs.flush().await.map_err(ShardFailure::of_shard("Dispatch"))?;
         self.write(barrier).map_err(ShardFailure::of_shard("Store"))?;
-        self.connect(self.attached(barrier.mutation.as_deref())).map_err(ShardFailure::of_shard("Dispatch"))?;
+        self.connect(self.attached(barrier.mutation.as_deref()))
+            .map_err(ShardFailure::of_shard("Dispatch"))?;
         self.ctx.outputs.barrier(&injected, watermarks);
         // A caller may have been cancelled.
         replies.into_iter().for_each(|reply| drop(reply.send(Ok(barrier.epoch))));
@@ -388,18 +451,25 @@ impl ShardTask {
             self.ctx.outputs.detach(mutation);
         }
         let first = !std::mem::replace(&mut self.started, true);
-        self.begin_epoch(barrier, first).await.map_err(ShardFailure::of_shard(&self.identity.head_label))?;
+        self.begin_epoch(barrier, first)
+            .await
+            .map_err(ShardFailure::of_shard(&self.identity.head_label))?;
         if !self.ctx.is_cancelled() {
-            self.measure(barrier.writes_state()).or_else(|failure| self.isolate_failure(failure))?;
+            self.measure(barrier.writes_state())
+                .or_else(|failure| self.isolate_failure(failure))?;
         }
         self.report(&injected);
-        self.apply_difference(Some(self.ctx.reader.store().spill_bytes() / self.identity.shards as usize)).await?;
+        self.apply_difference(Some(
+            self.ctx.reader.store().spill_bytes() / self.identity.shards as usize,
+        ))
+        .await?;
         Ok(!barrier.drops(self.identity.job))
     }
 
     async fn apply_difference(&mut self, part_bytes: Option<usize>) -> Result<(), ShardFailure> {
         if let Some(difference) = self.difference.take() {
-            self.difference = Box::pin(difference.apply(part_bytes, &mut self.chain, &mut self.ctx)).await?;
+            self.difference =
+                Box::pin(difference.apply(part_bytes, &mut self.chain, &mut self.ctx)).await?;
             if self.difference.is_some() {
                 self.ctx.reader.gate().admit(clock::now()).await;
             }
@@ -416,8 +486,10 @@ impl ShardTask {
             self.chain.observe(IngestEvent::Interrupted);
         }
         let Some(throttle) = &mut self.throttle else { return };
-        let rate = options().backfill_rate_limit.map(|rows| rows as f64 / f64::from(self.identity.shards));
-        *self.ctx.stats.backfill.lock() = throttle.refill(rate, self.chain.scan_credit().progress, clock::monotonic_nanos());
+        let rate =
+            options().backfill_rate_limit.map(|rows| rows as f64 / f64::from(self.identity.shards));
+        *self.ctx.stats.backfill.lock() =
+            throttle.refill(rate, self.chain.scan_credit().progress, clock::monotonic_nanos());
         if barrier.writes_state() {
             throttle.checkpoint();
             self.throttle.take_if(|_| self.chain.is_backfilled());
@@ -427,9 +499,14 @@ impl ShardTask {
 
     fn charge_backfill(&mut self) {
         if let Some(throttle) = &mut self.throttle
-            && throttle.charge(self.chain.scan_credit(), self.ctx.reader.store().buffered_bytes() as u64)
+            && throttle
+                .charge(self.chain.scan_credit(), self.ctx.reader.store().buffered_bytes() as u64)
         {
-            self.shard_registry.report(ExecutorEvent::Write { jobs: vec![self.identity.job], after: Epoch::MAX, needs_checkpoint: true });
+            self.shard_registry.report(ExecutorEvent::Write {
+                jobs: vec![self.identity.job],
+                after: Epoch::MAX,
+                needs_checkpoint: true,
+            });
         }
     }
 
@@ -458,7 +535,9 @@ impl ShardTask {
 
     fn connect(&mut self, edges: Vec<Edge>) -> Result<()> {
         for edge in edges {
-            if let Some(out) = self.shard_registry.connect(&edge, self.identity.shard, self.identity.shards)? {
+            if let Some(out) =
+                self.shard_registry.connect(&edge, self.identity.shard, self.identity.shards)?
+            {
                 self.ctx.outputs.attach(out);
             }
         }
@@ -482,7 +561,12 @@ impl ShardTask {
                     self.activity = SourceActivity::Awake(clock::monotonic_nanos());
                     let registry = Arc::downgrade(&self.shard_registry);
                     let ShardIdentity { job, shards, .. } = self.identity;
-                    source.throttle_backlog(move || Some(registry.upgrade()?.replacement_rate_limit(job)? as f64 / f64::from(shards)));
+                    source.throttle_backlog(move || {
+                        Some(
+                            registry.upgrade()?.replacement_rate_limit(job)? as f64
+                                / f64::from(shards),
+                        )
+                    });
                     source.start().await?;
                 }
             }
@@ -493,7 +577,8 @@ impl ShardTask {
     /// Records the state size, and evicts if the node is over its limit.
     fn measure(&mut self, is_state_written: bool) -> Result<(), ShardFailure> {
         let mut bytes = self.chain.measure_state();
-        if let Some(share) = self.memory.report(bytes).or_else(|| failpoint::hit("actors_evict").then_some(0.3))
+        if let Some(share) =
+            self.memory.report(bytes).or_else(|| failpoint::hit("actors_evict").then_some(0.3))
             && is_state_written
         {
             self.chain.evict(share, &mut self.ctx)?;
@@ -506,7 +591,8 @@ impl ShardTask {
 
     fn report(&mut self, injected: &InjectedBarrier) {
         self.woke = false;
-        if matches!(self.activity, SourceActivity::Awake(last) if clock::monotonic_nanos() - last > SOURCE_AWAKE_NANOS) {
+        if matches!(self.activity, SourceActivity::Awake(last) if clock::monotonic_nanos() - last > SOURCE_AWAKE_NANOS)
+        {
             self.activity = SourceActivity::Asleep;
         }
         let is_awake = matches!(self.activity, SourceActivity::Awake(_))
@@ -525,7 +611,9 @@ impl ShardTask {
             shard: self.identity.shard,
             rows: std::mem::take(&mut self.entered),
             is_awake,
-            is_backfilled: self.identity.is_backfill && self.chain.is_backfilled() && self.difference.is_none(),
+            is_backfilled: self.identity.is_backfill
+                && self.chain.is_backfilled()
+                && self.difference.is_none(),
         });
     }
 }
@@ -562,7 +650,10 @@ struct DmlBatch {
 fn batch_statements(statements: Vec<QueuedDml>) -> Vec<DmlBatch> {
     let mut groups: Vec<DmlBatch> = Vec::new();
     for QueuedDml { changes, reply, capacity } in statements {
-        let joins = changes.changes.is_empty() && groups.last().is_some_and(|g| g.changes.is_empty() && g.watermark == changes.watermark);
+        let joins = changes.changes.is_empty()
+            && groups
+                .last()
+                .is_some_and(|g| g.changes.is_empty() && g.watermark == changes.watermark);
         if !joins {
             groups.push(DmlBatch { watermark: changes.watermark, ..DmlBatch::default() });
         }

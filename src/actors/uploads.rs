@@ -42,7 +42,8 @@ impl CheckpointUploader {
     pub fn start(shard_registry: &Arc<ShardRegistry>, domain: DomainId, attempt: u64) -> Self {
         let (queue, checkpoints) = mpsc::unbounded_channel();
         let (stop, ended) = (CancellationToken::new(), CancellationToken::new());
-        let (stopped, guard, owner) = (stop.clone(), ended.clone().drop_guard(), shard_registry.clone());
+        let (stopped, guard, owner) =
+            (stop.clone(), ended.clone().drop_guard(), shard_registry.clone());
         let work = async move {
             let _ended = guard;
             // Cancellation may leave unreferenced files, which garbage collection deletes.
@@ -120,14 +121,21 @@ async fn upload(
         })
     };
     let result = {
-        let mut upload = std::pin::pin!(shard_registry.store().upload_with_retries(&checkpoint.tables, checkpoint.epoch, retry_delay));
+        let mut upload = std::pin::pin!(shard_registry.store().upload_with_retries(
+            &checkpoint.tables,
+            checkpoint.epoch,
+            retry_delay
+        ));
         loop {
             match clock::timeout(STALL_THRESHOLD, &mut upload).await {
                 Some(result) => break result,
                 None => shard_registry.stalled(
                     domain,
                     attempt,
-                    last_error.lock().take().unwrap_or_else(|| Error::unavailable("the object store is slow")),
+                    last_error
+                        .lock()
+                        .take()
+                        .unwrap_or_else(|| Error::unavailable("the object store is slow")),
                 ),
             }
         }

@@ -13,7 +13,9 @@ use crate::stats::{ShardDetail, add_to_job, get};
 use async_trait::async_trait;
 use eddyline_env::{simulation, spawn};
 use eddyline_protocol::codec::{added_in, since};
-use eddyline_protocol::control::{BuildRequest, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, StatsByJob, WriteReceipt};
+use eddyline_protocol::control::{
+    BuildRequest, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, StatsByJob, WriteReceipt,
+};
 use eddyline_protocol::{Barrier, Catalog};
 use eddyline_rpc::RpcStream;
 use eddyline_store::Store;
@@ -115,10 +117,19 @@ pub struct StreamWorker {
 
 impl StreamWorker {
     /// Starts the threads. Reports to meta through `events`. Must be called where `eddyline_env::spawn` finds a runtime.
-    pub fn start(config: WorkerConfig, store: Store, events: mpsc::UnboundedSender<ExecutorEvent>) -> Result<StreamWorker> {
+    pub fn start(
+        config: WorkerConfig,
+        store: Store,
+        events: mpsc::UnboundedSender<ExecutorEvent>,
+    ) -> Result<StreamWorker> {
         if simulation::is_on() {
             return Ok(StreamWorker {
-                shard_registry: ShardRegistry::new(store, config, events, Box::new(SingleThreadHost)),
+                shard_registry: ShardRegistry::new(
+                    store,
+                    config,
+                    events,
+                    Box::new(SingleThreadHost),
+                ),
                 arbiters: None,
             });
         }
@@ -147,12 +158,18 @@ impl StreamWorker {
     /// Whether the DML queues of all these tables are currently on this node.
     pub fn has_queues(&self, tables: &[ObjectId]) -> bool {
         let registry = self.shard_registry.entries();
-        tables.iter().all(|table| registry.jobs.get(&JobId::from(*table)).is_some_and(|e| e.is_built && e.dml.is_some()))
+        tables.iter().all(|table| {
+            registry.jobs.get(&JobId::from(*table)).is_some_and(|e| e.is_built && e.dml.is_some())
+        })
     }
 
     /// A number that changes when a table has taken writes on another node.
     pub fn write_tenure(&self, table: ObjectId) -> Option<u64> {
-        self.shard_registry.entries().tenures.get(&table.into()).map(|tenure| tenure.first_generation)
+        self.shard_registry
+            .entries()
+            .tenures
+            .get(&table.into())
+            .map(|tenure| tenure.first_generation)
     }
 
     /// Statistics by job.
@@ -202,7 +219,10 @@ impl StreamWorker {
     pub fn sinks(&self) -> Vec<SinkDetail> {
         let registry = self.shard_registry.entries();
         let of = |f: &crate::shard_registry::FragmentEntry| {
-            f.shards.iter().filter_map(|s| s.sink.as_ref().map(|k| k.detail(f.job))).collect::<Vec<_>>()
+            f.shards
+                .iter()
+                .filter_map(|s| s.sink.as_ref().map(|k| k.detail(f.job)))
+                .collect::<Vec<_>>()
         };
         registry.fragments.values().flat_map(of).collect()
     }
@@ -246,16 +266,23 @@ impl ShardRegistry {
     pub async fn reset(&self, jobs: Vec<JobId>) {
         let (tables, uploads) = {
             let mut registry = self.entries();
-            let tables: Vec<TableId> =
-                jobs.iter().filter_map(|j| registry.jobs.get(j)).flat_map(|e| e.job.graph.tables.iter().map(|t| t.id)).collect();
+            let tables: Vec<TableId> = jobs
+                .iter()
+                .filter_map(|j| registry.jobs.get(j))
+                .flat_map(|e| e.job.graph.tables.iter().map(|t| t.id))
+                .collect();
             let leaving: BTreeSet<&JobId> = jobs.iter().collect();
-            let mut domains: BTreeSet<DomainId> = jobs.iter().filter_map(|j| registry.jobs.get(j)).map(|e| e.domain).collect();
+            let mut domains: BTreeSet<DomainId> =
+                jobs.iter().filter_map(|j| registry.jobs.get(j)).map(|e| e.domain).collect();
             // Uploads of the domain would commit what is being dropped. A domain goes on if only a job that waits to be attached leaves.
             for (_, entry) in registry.jobs.iter().filter(|(id, _)| !leaving.contains(id)) {
                 domains.remove(&entry.domain);
             }
-            let uploads: Vec<_> =
-                domains.iter().filter_map(|d| registry.domains.remove(d)).filter_map(|d| d.uploads.map(|u| u.stop())).collect();
+            let uploads: Vec<_> = domains
+                .iter()
+                .filter_map(|d| registry.domains.remove(d))
+                .filter_map(|d| d.uploads.map(|u| u.stop()))
+                .collect();
             (tables, uploads)
         };
         self.abandon(&jobs).await;
@@ -268,13 +295,21 @@ impl ShardRegistry {
 
     /// Statistics by job.
     pub fn stats(&self) -> StatsByJob {
-        let has_backfill_stats = self.config().catalog.borrow().codec >= eddyline_protocol::codec::ONLINE_CHANGES;
+        let has_backfill_stats =
+            self.config().catalog.borrow().codec >= eddyline_protocol::codec::ONLINE_CHANGES;
         let registry = self.entries();
         let mut stats = StatsByJob::new();
         for fragment in registry.fragments.values() {
             let job = stats.entry(fragment.job).or_default();
-            fragment.shards.iter().for_each(|s| add_to_job(job, &s.stats, fragment.is_entry, fragment.is_output));
-            fragment.shards.iter().filter(|_| has_backfill_stats).for_each(|s| job.backfill.merge(*s.stats.backfill.lock()));
+            fragment
+                .shards
+                .iter()
+                .for_each(|s| add_to_job(job, &s.stats, fragment.is_entry, fragment.is_output));
+            fragment
+                .shards
+                .iter()
+                .filter(|_| has_backfill_stats)
+                .for_each(|s| job.backfill.merge(*s.stats.backfill.lock()));
         }
         stats
     }

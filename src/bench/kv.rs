@@ -72,7 +72,8 @@ struct KvBench {
 fn report(args: &KvArgs, what: &str, count: usize, cpu: f64, more: serde_json::Value) {
     let rate = count as f64 / cpu.max(0.01) / 1000.0;
     if args.json {
-        let mut line = json!({"bench": "kv", "what": what, "count": count, "cpu_s": cpu, "k_per_cpu_s": rate});
+        let mut line =
+            json!({"bench": "kv", "what": what, "count": count, "cpu_s": cpu, "k_per_cpu_s": rate});
         if let (Some(line), serde_json::Value::Object(more)) = (line.as_object_mut(), more) {
             line.extend(more);
         }
@@ -92,16 +93,25 @@ fn key(id: u64) -> [u8; KEY_BYTES] {
 impl KvBench {
     async fn open(url: &str) -> Result<Self> {
         let version = Arc::new(StoreVersion::newest_format());
-        let store = Store::open(ObjectStorage::open(url)?, StoreConfig::default(), version.clone()).await?;
+        let store =
+            Store::open(ObjectStorage::open(url)?, StoreConfig::default(), version.clone()).await?;
         let schema = Arc::new(Schema::new(vec![Field::new("value", DataType::Binary, false)]));
-        store.register(&TableDesc { id: TABLE, job: JobId(1), name: "kv".into(), schema, key: vec![], distribution: 0 });
+        store.register(&TableDesc {
+            id: TABLE,
+            job: JobId(1),
+            name: "kv".into(),
+            schema,
+            key: vec![],
+            distribution: 0,
+        });
         Ok(KvBench { store, version, written_bytes: 0, random: eddyline_env::random::seeded(1) })
     }
 
     fn install(&mut self, delta: &VersionDelta) -> Result<()> {
         let new = delta.added.iter().filter(|(_, file)| !delta.removed.contains(&file.object));
         self.written_bytes += new.map(|(_, file)| file.size_bytes).sum::<u64>();
-        self.version = Arc::new(self.version.apply(delta).context("a delta does not fit the version")?);
+        self.version =
+            Arc::new(self.version.apply(delta).context("a delta does not fit the version")?);
         self.store.install(self.version.clone());
         Ok(())
     }
@@ -118,7 +128,12 @@ impl KvBench {
         let rows = Arc::new(BinaryArray::from_iter_values(&values)) as ArrayRef;
         let schema = Arc::new(Schema::new(vec![Field::new("value", DataType::Binary, false)]));
         let keys = BinaryArray::from_iter_values(ids.iter().map(|id| key(*id)));
-        Ok(TableWrite { table: TABLE, keys, rows: RecordBatch::try_new(schema, vec![rows])?, tombstones: None })
+        Ok(TableWrite {
+            table: TABLE,
+            keys,
+            rows: RecordBatch::try_new(schema, vec![rows])?,
+            tombstones: None,
+        })
     }
 
     async fn load(&mut self, args: &KvArgs, name: &str, shuffled: bool) -> Result<()> {
@@ -161,30 +176,60 @@ impl KvBench {
             ("get, 1000 at once, miss", 1000, true),
         ] {
             // Missing keys sort between existing ones.
-            let id = |random: &mut SmallRng| key(random.random_range(0..args.keys)).map(|b| b).into_iter().chain(miss.then_some(0));
+            let id = |random: &mut SmallRng| {
+                key(random.random_range(0..args.keys))
+                    .map(|b| b)
+                    .into_iter()
+                    .chain(miss.then_some(0))
+            };
             let gets = (args.reads / batch).max(1);
-            let keys: Vec<BinaryArray> =
-                (0..gets).map(|_| BinaryArray::from_iter_values((0..batch).map(|_| id(&mut self.random).collect::<Vec<u8>>()))).collect();
+            let keys: Vec<BinaryArray> = (0..gets)
+                .map(|_| {
+                    BinaryArray::from_iter_values(
+                        (0..batch).map(|_| id(&mut self.random).collect::<Vec<u8>>()),
+                    )
+                })
+                .collect();
             let start = process::cpu_seconds();
             let mut found = 0;
             for keys in &keys {
                 found += snapshot.get(TABLE, Epoch::MAX, keys, None).await?.0.len();
             }
             let cpu = process::cpu_seconds() - start;
-            anyhow::ensure!(found == if miss { 0 } else { gets * batch }, "{what}: {found} keys were found");
+            anyhow::ensure!(
+                found == if miss { 0 } else { gets * batch },
+                "{what}: {found} keys were found"
+            );
             report(args, what, gets * batch, cpu, serde_json::Value::Null);
         }
-        let starts: Vec<u64> = (0..args.reads / 100).map(|_| self.random.random_range(0..args.keys)).collect();
+        let starts: Vec<u64> =
+            (0..args.reads / 100).map(|_| self.random.random_range(0..args.keys)).collect();
         let start = process::cpu_seconds();
         for id in &starts {
             let range = (Bound::Included(key(*id).to_vec()), Bound::Unbounded);
-            scan(&snapshot, ScanOptions { range, limit: Some(SHORT_SCAN_ROWS), ..ScanOptions::default() }).await?;
+            scan(
+                &snapshot,
+                ScanOptions { range, limit: Some(SHORT_SCAN_ROWS), ..ScanOptions::default() },
+            )
+            .await?;
         }
-        report(args, "scan of 100", starts.len(), process::cpu_seconds() - start, serde_json::Value::Null);
+        report(
+            args,
+            "scan of 100",
+            starts.len(),
+            process::cpu_seconds() - start,
+            serde_json::Value::Null,
+        );
         let start = process::cpu_seconds();
         let rows = scan(&snapshot, ScanOptions::default()).await?;
         anyhow::ensure!(rows == args.keys as usize, "a scan gave {rows} rows");
-        report(args, "full scan, rows", rows, process::cpu_seconds() - start, serde_json::Value::Null);
+        report(
+            args,
+            "full scan, rows",
+            rows,
+            process::cpu_seconds() - start,
+            serde_json::Value::Null,
+        );
         Ok(())
     }
 }

@@ -29,7 +29,13 @@ pub struct LatencyArgs {
 
 pub fn run(args: &LatencyArgs) -> Result<()> {
     let directory = args.flags.scratch("eddyline-bench-")?;
-    let config = args.flags.clone().with_log("warn").with_free_ports().with_data_dir(directory.path()).resolve()?;
+    let config = args
+        .flags
+        .clone()
+        .with_log("warn")
+        .with_free_ports()
+        .with_data_dir(directory.path())
+        .resolve()?;
     logging::install(&config.log)?;
     runtime()?.block_on(async {
         let node = Node::start(config).await?;
@@ -53,7 +59,9 @@ async fn connect(url: &str) -> Result<Client> {
 async fn measure(args: &LatencyArgs, writer: &Client, reader: &Client) -> Result<()> {
     let mut times = Vec::new();
     for n in 0..args.statements.div_ceil(10) {
-        writer.batch_execute(&format!("CREATE TABLE empty{n} (k BIGINT PRIMARY KEY, v BIGINT)")).await?;
+        writer
+            .batch_execute(&format!("CREATE TABLE empty{n} (k BIGINT PRIMARY KEY, v BIGINT)"))
+            .await?;
         let start = clock::now();
         writer.batch_execute(&format!("CREATE MATERIALIZED VIEW of_empty{n} AS SELECT v, count(*) AS n FROM empty{n} GROUP BY v")).await?;
         times.push(start.elapsed());
@@ -62,7 +70,9 @@ async fn measure(args: &LatencyArgs, writer: &Client, reader: &Client) -> Result
     report(args, "CREATE MATERIALIZED VIEW on an empty table", times);
 
     writer.batch_execute("CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await?;
-    writer.batch_execute("CREATE MATERIALIZED VIEW v AS SELECT v, count(*) AS n FROM t GROUP BY v").await?;
+    writer
+        .batch_execute("CREATE MATERIALIZED VIEW v AS SELECT v, count(*) AS n FROM t GROUP BY v")
+        .await?;
     let (mut answered, mut visible) = (Vec::new(), Vec::new());
     for n in 0..args.statements {
         let start = clock::now();
@@ -71,11 +81,18 @@ async fn measure(args: &LatencyArgs, writer: &Client, reader: &Client) -> Result
         // A second session does not wait for the write, and reading the view measures the whole pipeline.
         loop {
             let rows = reader.simple_query("SELECT n FROM v WHERE v = 1").await?;
-            let seen =
-                rows.iter().find_map(|m| if let SimpleQueryMessage::Row(row) = m { row.get(0)?.parse::<usize>().ok() } else { None });
+            let seen = rows.iter().find_map(|m| {
+                if let SimpleQueryMessage::Row(row) = m {
+                    row.get(0)?.parse::<usize>().ok()
+                } else {
+                    None
+                }
+            });
             match seen {
                 Some(seen) if seen == n + 1 => break,
-                Some(seen) if seen > n + 1 => bail!("{seen} rows are visible after {} inserts", n + 1),
+                Some(seen) if seen > n + 1 => {
+                    bail!("{seen} rows are visible after {} inserts", n + 1)
+                }
                 Some(_) | None => {}
             }
         }
@@ -97,7 +114,10 @@ async fn measure(args: &LatencyArgs, writer: &Client, reader: &Client) -> Result
     clock::sleep(Duration::from_secs(args.idle)).await;
     let share = (process::cpu_seconds() - cpu) / args.idle as f64 * 100.0;
     if args.json {
-        println!("{}", json!({"bench": "idle", "percent_of_a_core": share, "rss_bytes": process::rss_bytes()}));
+        println!(
+            "{}",
+            json!({"bench": "idle", "percent_of_a_core": share, "rss_bytes": process::rss_bytes()})
+        );
     } else {
         println!("idle: {share:.2} % of a core, {} MiB resident", process::rss_bytes() >> 20);
     }
@@ -109,8 +129,14 @@ fn report(args: &LatencyArgs, what: &str, mut times: Vec<Duration>) {
     let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize].as_secs_f64() * 1000.0;
     let (p50, p99, max) = (at(0.5), at(0.99), at(1.0));
     if args.json {
-        println!("{}", json!({"bench": "latency", "what": what, "statements": times.len(), "p50_ms": p50, "p99_ms": p99, "max_ms": max}));
+        println!(
+            "{}",
+            json!({"bench": "latency", "what": what, "statements": times.len(), "p50_ms": p50, "p99_ms": p99, "max_ms": max})
+        );
     } else {
-        println!("{what}: p50 {p50:.2} ms, p99 {p99:.2} ms, max {max:.2} ms, {} statements", times.len());
+        println!(
+            "{what}: p50 {p50:.2} ms, p99 {p99:.2} ms, max {max:.2} ms, {} statements",
+            times.len()
+        );
     }
 }

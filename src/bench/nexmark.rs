@@ -68,7 +68,10 @@ pub const TABLES: [(&str, &str); 3] = [
         "auction",
         "id BIGINT, item_name VARCHAR, description VARCHAR, initial_bid BIGINT, reserve BIGINT, date_time TIMESTAMP, expires TIMESTAMP, seller BIGINT, category BIGINT, extra VARCHAR",
     ),
-    ("bid", "auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, url VARCHAR, date_time TIMESTAMP, extra VARCHAR"),
+    (
+        "bid",
+        "auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, url VARCHAR, date_time TIMESTAMP, extra VARCHAR",
+    ),
 ];
 
 /// What the query's result goes into.
@@ -144,7 +147,13 @@ pub fn run(args: NexmarkArgs) -> Result<()> {
 
 fn run_query(args: &NexmarkArgs, query: &NexmarkQuery) -> Result<()> {
     let directory = args.flags.scratch("eddyline-bench-")?;
-    let config = args.flags.clone().with_log("warn").with_free_ports().with_data_dir(directory.path()).resolve()?;
+    let config = args
+        .flags
+        .clone()
+        .with_log("warn")
+        .with_free_ports()
+        .with_data_dir(directory.path())
+        .resolve()?;
     logging::install(&config.log)?;
     runtime()?.block_on(async {
         let node = Node::start(config).await?;
@@ -194,21 +203,33 @@ async fn sources(args: &NexmarkArgs, query: &NexmarkQuery, client: &Client) -> R
     let splits = args.flags.resolve()?.parallelism;
     if query.1 == [PAIRS] {
         eddyline_connect::preload::put(PAIRS, pairs(args.events, args.keys));
-        let options = format!("connector = 'preload', preload.name = '{PAIRS}', preload.split.num = '{splits}'");
+        let options = format!(
+            "connector = 'preload', preload.name = '{PAIRS}', preload.split.num = '{splits}'"
+        );
         client.batch_execute(&format!("CREATE SOURCE {PAIRS} (k BIGINT, v BIGINT) WITH ({options}) FORMAT PLAIN ENCODE NATIVE")).await?;
         return Ok(args.events);
     }
-    let watermark = if args.closing { ", WATERMARK FOR date_time AS date_time - INTERVAL '4 seconds'" } else { "" };
+    let watermark = if args.closing {
+        ", WATERMARK FOR date_time AS date_time - INTERVAL '4 seconds'"
+    } else {
+        ""
+    };
     for (table, columns) in TABLES.iter().filter(|(t, _)| query.1.contains(t)) {
         let readers = query.1.iter().filter(|read| *read == table).count() as u64;
         let options = if let Some(folder) = &args.input {
-            format!("connector = 'file', path = '{folder}/{table}.parquet', bounded = {}) FORMAT PLAIN ENCODE PARQUET", args.closing)
+            format!(
+                "connector = 'file', path = '{folder}/{table}.parquet', bounded = {}) FORMAT PLAIN ENCODE PARQUET",
+                args.closing
+            )
         } else if args.preload {
             let kind = kind(table);
-            let chunks = eddyline_connect::nexmark::chunks(kind, args.events, CHUNK_ROWS).map_err(|e| anyhow!("{e}"))?;
+            let chunks = eddyline_connect::nexmark::chunks(kind, args.events, CHUNK_ROWS)
+                .map_err(|e| anyhow!("{e}"))?;
             rows += readers * kind.count_in(args.events);
             eddyline_connect::preload::put(table, chunks);
-            format!("connector = 'preload', preload.name = '{table}', preload.split.num = '{splits}') FORMAT PLAIN ENCODE NATIVE")
+            format!(
+                "connector = 'preload', preload.name = '{table}', preload.split.num = '{splits}') FORMAT PLAIN ENCODE NATIVE"
+            )
         } else {
             rows += readers * kind(table).count_in(args.events);
             format!(
@@ -226,7 +247,10 @@ async fn sources(args: &NexmarkArgs, query: &NexmarkQuery, client: &Client) -> R
 
 /// Chunks of (k, v): every key comes once before the first comes again, then in random order.
 fn pairs(rows: u64, keys: u64) -> Vec<RecordBatch> {
-    let schema = Arc::new(Schema::new(vec![Field::new("k", DataType::Int64, true), Field::new("v", DataType::Int64, true)]));
+    let schema = Arc::new(Schema::new(vec![
+        Field::new("k", DataType::Int64, true),
+        Field::new("v", DataType::Int64, true),
+    ]));
     let mut random = eddyline_env::random::seeded(1);
     let mut row = 0;
     let mut chunks = Vec::new();
@@ -234,15 +258,25 @@ fn pairs(rows: u64, keys: u64) -> Vec<RecordBatch> {
         let numbers: Vec<u64> = (row..rows.min(row + CHUNK_ROWS as u64)).collect();
         row += numbers.len() as u64;
         // Multiplying by an odd number permutes the numbers below a power of two; as keys they only have to be different and spread.
-        let key = |n: u64, r: u64| (if n < keys { n } else { r % keys }).wrapping_mul(0x9e37_79b9_7f4a_7c15) as i64;
+        let key = |n: u64, r: u64| {
+            (if n < keys { n } else { r % keys }).wrapping_mul(0x9e37_79b9_7f4a_7c15) as i64
+        };
         let k: Int64Array = numbers.iter().map(|n| Some(key(*n, random.random()))).collect();
         let v: Int64Array = numbers.iter().map(|n| Some((n % 1000) as i64)).collect();
-        chunks.push(RecordBatch::try_new(schema.clone(), vec![Arc::new(k) as ArrayRef, Arc::new(v)]).expect("columns of one length"));
+        chunks.push(
+            RecordBatch::try_new(schema.clone(), vec![Arc::new(k) as ArrayRef, Arc::new(v)])
+                .expect("columns of one length"),
+        );
     }
     chunks
 }
 
-async fn measure(args: &NexmarkArgs, query: &NexmarkQuery, node: &Node, client: &Client) -> Result<serde_json::Value> {
+async fn measure(
+    args: &NexmarkArgs,
+    query: &NexmarkQuery,
+    node: &Node,
+    client: &Client,
+) -> Result<serde_json::Value> {
     let (name, _, text) = query;
     let mut wanted = sources(args, query, client).await?;
     if args.input.is_some() {
@@ -256,7 +290,9 @@ async fn measure(args: &NexmarkArgs, query: &NexmarkQuery, node: &Node, client: 
     let started = eddyline_env::clock::now();
     let text = format!("{text}{}", if args.closing { " EMIT ON WINDOW CLOSE" } else { "" });
     let create = match args.sink {
-        BenchSink::Blackhole => format!("CREATE SINK result AS {text} WITH (connector = 'blackhole')"),
+        BenchSink::Blackhole => {
+            format!("CREATE SINK result AS {text} WITH (connector = 'blackhole')")
+        }
         BenchSink::View => format!("CREATE MATERIALIZED VIEW result AS {text}"),
     };
     client.batch_execute(&create).await.with_context(|| format!("{name}: {create}"))?;

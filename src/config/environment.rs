@@ -12,11 +12,18 @@ const PREFIX: &str = "EDDYLINE_";
 const NOT_SETTINGS: &[&str] = &["failpoints", "config", "url"];
 
 fn variables() -> Vec<(String, String)> {
-    Env::prefixed(PREFIX).ignore(NOT_SETTINGS).iter().map(|(name, value)| (name.to_string(), value)).collect()
+    Env::prefixed(PREFIX)
+        .ignore(NOT_SETTINGS)
+        .iter()
+        .map(|(name, value)| (name.to_string(), value))
+        .collect()
 }
 
 fn defaults() -> Dict {
-    Value::serialize(super::defaults()).ok().and_then(Value::into_dict).expect("the settings are a struct of plain values")
+    Value::serialize(super::defaults())
+        .ok()
+        .and_then(Value::into_dict)
+        .expect("the settings are a struct of plain values")
 }
 
 /// Names of the variables that have our prefix and no meaning.
@@ -40,7 +47,10 @@ impl Provider for EnvironmentProvider {
             let is_text = defaults.get(&name)?.as_str().is_some();
             let Ok(parsed) = text.parse::<Value>();
             // A password such as `0123` or `true` stays text.
-            Some((name, if is_text && parsed.as_str().is_none() { Value::from(text) } else { parsed }))
+            Some((
+                name,
+                if is_text && parsed.as_str().is_none() { Value::from(text) } else { parsed },
+            ))
         });
         Ok(Profile::Default.collect(settings.collect()))
     }

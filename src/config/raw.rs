@@ -77,7 +77,8 @@ fn password(name: &str, text: &str) -> Result<Option<String>, ConfigError> {
     let found = match text.strip_prefix('@') {
         None => text.to_owned(),
         Some(file) => {
-            let read = std::fs::read_to_string(file).map_err(|e| ConfigError(format!("{name} cannot be read from {file}: {e}")))?;
+            let read = std::fs::read_to_string(file)
+                .map_err(|e| ConfigError(format!("{name} cannot be read from {file}: {e}")))?;
             let line = read.lines().next().unwrap_or_default().to_owned();
             if line.is_empty() {
                 return Err(ConfigError(format!("{name}: the first line of {file} is empty")));
@@ -89,9 +90,24 @@ fn password(name: &str, text: &str) -> Result<Option<String>, ConfigError> {
 }
 
 fn secret_key(text: &str) -> Result<Vec<u8>, ConfigError> {
-    let digits = text.trim_start_matches('\u{feff}').trim().chars().map(|digit| digit.to_digit(16)).collect::<Option<Vec<u32>>>();
-    let wrong = || ConfigError("secret_key must be 64 hexadecimal digits, as `openssl rand -hex 32` prints them".into());
-    Ok(digits.filter(|digits| digits.len() == 64).ok_or_else(wrong)?.chunks(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect())
+    let digits = text
+        .trim_start_matches('\u{feff}')
+        .trim()
+        .chars()
+        .map(|digit| digit.to_digit(16))
+        .collect::<Option<Vec<u32>>>();
+    let wrong = || {
+        ConfigError(
+            "secret_key must be 64 hexadecimal digits, as `openssl rand -hex 32` prints them"
+                .into(),
+        )
+    };
+    Ok(digits
+        .filter(|digits| digits.len() == 64)
+        .ok_or_else(wrong)?
+        .chunks(2)
+        .map(|pair| (pair[0] * 16 + pair[1]) as u8)
+        .collect())
 }
 
 fn or_auto<'a>(value: &'a str, automatic: &'a str) -> &'a str {
@@ -152,7 +168,9 @@ fn session_defaults(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
     let settings = text.split(';').map(str::trim).filter(|s| !s.is_empty());
     let pair = |setting: &str| match setting.split_once('=') {
         Some((name, value)) => Ok((name.trim().to_owned(), value.trim().to_owned())),
-        None => Err(ConfigError(format!("session_defaults must have the form statement_timeout=1min;lock_timeout=10s, not {setting}"))),
+        None => Err(ConfigError(format!(
+            "session_defaults must have the form statement_timeout=1min;lock_timeout=10s, not {setting}"
+        ))),
     };
     settings.map(pair).collect()
 }
@@ -161,7 +179,9 @@ impl RawSettings {
     pub(super) fn resolve(&self) -> Result<Config, ConfigError> {
         let parallelism = number("parallelism", &self.parallelism.text())?;
         if !(1..=256).contains(&parallelism) {
-            return Err(ConfigError(format!("parallelism must be between 1 and 256, not {parallelism}")));
+            return Err(ConfigError(format!(
+                "parallelism must be between 1 and 256, not {parallelism}"
+            )));
         }
         let memory_limit_bytes = size("memory_limit", &self.memory_limit.text())?;
         if memory_limit_bytes < 64 << 20 {
@@ -169,11 +189,16 @@ impl RawSettings {
         }
         let backfill_rows = number("backfill_rows", &self.backfill_rows.text())?;
         if !(1..=1 << 20).contains(&backfill_rows) {
-            return Err(ConfigError(format!("backfill_rows must be between 1 and {}, not {backfill_rows}", 1 << 20)));
+            return Err(ConfigError(format!(
+                "backfill_rows must be between 1 and {}, not {backfill_rows}",
+                1 << 20
+            )));
         }
         let cluster = self.cluster()?;
         if cluster.is_some() && self.store_url.is_empty() {
-            return Err(ConfigError("a cluster node needs store_url: the object store that all nodes share".into()));
+            return Err(ConfigError(
+                "a cluster node needs store_url: the object store that all nodes share".into(),
+            ));
         }
         let data_dir = PathBuf::from(&self.data_dir);
         let store_url = match self.store_url.as_str() {
@@ -184,8 +209,13 @@ impl RawSettings {
             return Err(ConfigError("read_only needs restore, and a standalone server; that can also open the backup of a cluster".into()));
         }
         // A backup that is lost with the data directory is of no use. In a directory, retained files could fill the disk.
-        let backup_interval = if self.store_url.is_empty() || store_url.starts_with("memory:") { "0s" } else { "10s" };
-        let backup_retention = if eddyline_objects::CloudService::of(&store_url).is_some() { "1h" } else { "0s" };
+        let backup_interval = if self.store_url.is_empty() || store_url.starts_with("memory:") {
+            "0s"
+        } else {
+            "10s"
+        };
+        let backup_retention =
+            if eddyline_objects::CloudService::of(&store_url).is_some() { "1h" } else { "0s" };
         Ok(Config {
             store_url,
             data_dir,
@@ -201,7 +231,10 @@ impl RawSettings {
             },
             tls: self.client_tls()?,
             root_password: password("root_password", &self.root_password)?,
-            secret_key: password("secret_key", &self.secret_key)?.as_deref().map(secret_key).transpose()?,
+            secret_key: password("secret_key", &self.secret_key)?
+                .as_deref()
+                .map(secret_key)
+                .transpose()?,
             allow_anybody: self.allow_anybody,
             python: self.python.clone(),
             session_defaults: session_defaults(&self.session_defaults)?,
@@ -212,8 +245,14 @@ impl RawSettings {
             barrier_interval: time("barrier_interval", &self.barrier_interval)?,
             checkpoint_interval: time("checkpoint_interval", &self.checkpoint_interval)?,
             flush_interval: duration("flush_interval", &self.flush_interval)?,
-            backup_interval: duration("backup_interval", or_auto(&self.backup_interval, backup_interval))?,
-            backup_retention: duration("backup_retention", or_auto(&self.backup_retention, backup_retention))?,
+            backup_interval: duration(
+                "backup_interval",
+                or_auto(&self.backup_interval, backup_interval),
+            )?,
+            backup_retention: duration(
+                "backup_retention",
+                or_auto(&self.backup_retention, backup_retention),
+            )?,
             time_travel_retention: duration("time_travel_retention", &self.time_travel_retention)?,
             error_retention: duration("error_retention", &self.error_retention)?,
             backfill_rows: backfill_rows as usize,
@@ -236,16 +275,26 @@ impl RawSettings {
         if meta.is_empty() {
             return Err(ConfigError("a cluster node needs meta: the addresses of the meta nodes, e.g. a:4568,b:4568,c:4568".into()));
         }
-        let roles = roles.iter().map(|r| r.parse().map_err(ConfigError)).collect::<Result<_, _>>()?;
-        let advertise = if self.advertise.is_empty() { self.listen.clone() } else { self.advertise.clone() };
-        Ok(Some(ClusterConfig { roles, meta, listen: address("listen", &self.listen)?, advertise, tls: self.tls_files()? }))
+        let roles =
+            roles.iter().map(|r| r.parse().map_err(ConfigError)).collect::<Result<_, _>>()?;
+        let advertise =
+            if self.advertise.is_empty() { self.listen.clone() } else { self.advertise.clone() };
+        Ok(Some(ClusterConfig {
+            roles,
+            meta,
+            listen: address("listen", &self.listen)?,
+            advertise,
+            tls: self.tls_files()?,
+        }))
     }
 
     fn client_tls(&self) -> Result<Option<ClientTls>, ConfigError> {
         let file = |text: &String| (!text.is_empty()).then(|| PathBuf::from(text));
         match (file(&self.tls_cert), file(&self.tls_key), file(&self.tls_client_ca)) {
             (None, None, None) => Ok(None),
-            (Some(certificate), Some(key), authority) => Ok(Some(ClientTls { certificate, key, authority })),
+            (Some(certificate), Some(key), authority) => {
+                Ok(Some(ClientTls { certificate, key, authority }))
+            }
             _ => Err(ConfigError("TLS with clients needs both tls_cert and tls_key".into())),
         }
     }
@@ -256,7 +305,9 @@ impl RawSettings {
             return Ok(None);
         }
         if files.iter().any(|f| f.is_empty()) {
-            return Err(ConfigError("TLS between nodes needs all of cluster_cert, cluster_key and cluster_ca".into()));
+            return Err(ConfigError(
+                "TLS between nodes needs all of cluster_cert, cluster_key and cluster_ca".into(),
+            ));
         }
         let [certificate, key, authority] = files.map(PathBuf::from);
         Ok(Some(TlsFiles { certificate, key, authority }))

@@ -11,7 +11,9 @@ pub(super) fn address(key: &str, text: &str) -> Result<SocketAddr, ConfigError> 
 }
 
 pub(super) fn number(key: &str, text: &str) -> Result<u64, ConfigError> {
-    text.trim().parse().map_err(|_| ConfigError(format!("{key} must be a whole number, not \"{text}\"")))
+    text.trim()
+        .parse()
+        .map_err(|_| ConfigError(format!("{key} must be a whole number, not \"{text}\"")))
 }
 
 fn split_unit(text: &str) -> Option<(u64, &str)> {
@@ -21,7 +23,8 @@ fn split_unit(text: &str) -> Option<(u64, &str)> {
 }
 
 pub(super) fn size(key: &str, text: &str) -> Result<u64, ConfigError> {
-    let wrong = || ConfigError(format!("{key} must be a size such as 512MiB or 8GiB, not \"{text}\""));
+    let wrong =
+        || ConfigError(format!("{key} must be a size such as 512MiB or 8GiB, not \"{text}\""));
     let (count, unit) = split_unit(text).ok_or_else(wrong)?;
     let factor: u64 = match unit.to_ascii_lowercase().as_str() {
         "" | "b" => 1,
@@ -47,7 +50,8 @@ pub(super) fn time(key: &str, text: &str) -> Result<Duration, ConfigError> {
 
 /// Reads `100ms`, `5s`, `2min`, `6h`, `7d`.
 pub(super) fn duration(key: &str, text: &str) -> Result<Duration, ConfigError> {
-    let wrong = || ConfigError(format!("{key} must be a time such as 100ms, 5s or 1h, not \"{text}\""));
+    let wrong =
+        || ConfigError(format!("{key} must be a time such as 100ms, 5s or 1h, not \"{text}\""));
     let (count, unit) = split_unit(text).ok_or_else(wrong)?;
     let factor = match unit {
         "ms" => 1,

@@ -37,10 +37,16 @@ impl BufferedSocket {
         }
         let poll = |cx: &mut Context<'_>| {
             let written = self.poll_output(cx);
-            let read = if reads { tokio_util::io::poll_read_buf(Pin::new(&mut self.socket), cx, &mut self.input) } else { Poll::Pending };
+            let read = if reads {
+                tokio_util::io::poll_read_buf(Pin::new(&mut self.socket), cx, &mut self.input)
+            } else {
+                Poll::Pending
+            };
             // Input goes first, because it may say why the server has closed the connection.
             match (read, written) {
-                (Poll::Ready(Ok(0)), _) => Poll::Ready(Err(io::Error::other("the connection was closed"))),
+                (Poll::Ready(Ok(0)), _) => {
+                    Poll::Ready(Err(io::Error::other("the connection was closed")))
+                }
                 (Poll::Ready(read), _) => Poll::Ready(read.map(drop)),
                 (_, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
                 _ => Poll::Pending,

@@ -45,7 +45,13 @@ pub(crate) fn of_source(spec: &ConnectorSpec) -> Result<CommonOptions> {
     let on_error = match own.options.remove("on_error").as_deref() {
         None | Some("record") => OnError::Record,
         Some("stop") => OnError::Stop,
-        Some(other) => return Err(invalid("on_error", other, "'record', or 'stop' to stop the source at a bad record")),
+        Some(other) => {
+            return Err(invalid(
+                "on_error",
+                other,
+                "'record', or 'stop' to stop the source at a bad record",
+            ));
+        }
     };
     Ok(CommonOptions { limit: take_limit(&mut own, SOURCE_LIMIT)?, on_error, own })
 }
@@ -57,7 +63,11 @@ pub(crate) fn of_sink(spec: &ConnectorSpec) -> Result<CommonOptions> {
         Some("record") => OnError::Record,
         Some("stop") => OnError::Stop,
         Some(other) => {
-            return Err(invalid("on_error", other, "'retry', 'stop', or 'record' to skip a rejected row and keep it as an error"));
+            return Err(invalid(
+                "on_error",
+                other,
+                "'retry', 'stop', or 'record' to skip a rejected row and keep it as an error",
+            ));
         }
     };
     if let Some(text) = own.options.remove(FRESHNESS).filter(|_| freshness_target(spec).is_none()) {
@@ -78,18 +88,33 @@ fn take_limit(spec: &mut ConnectorSpec, name: &str) -> Result<Option<u64>> {
         Some(other) => return Err(invalid("paused", other, "true or false")),
     };
     let value = spec.options.remove(name).filter(|value| !value.eq_ignore_ascii_case("default"));
-    let limit =
-        value.map(|value| value.trim().parse().map_err(|_| invalid(name, &value, "rows per second, or 0 for a pause"))).transpose()?;
+    let limit = value
+        .map(|value| {
+            value
+                .trim()
+                .parse()
+                .map_err(|_| invalid(name, &value, "rows per second, or 0 for a pause"))
+        })
+        .transpose()?;
     Ok(if is_paused { Some(0) } else { limit })
 }
 
 /// The options that differ, besides the common ones.
-pub(crate) fn changed<'a>(old: &'a BTreeMap<String, String>, new: &'a BTreeMap<String, String>) -> impl Iterator<Item = &'a str> {
-    old.keys().chain(new.keys()).map(String::as_str).filter(|name| !COMMON.contains(name) && old.get(*name) != new.get(*name))
+pub(crate) fn changed<'a>(
+    old: &'a BTreeMap<String, String>,
+    new: &'a BTreeMap<String, String>,
+) -> impl Iterator<Item = &'a str> {
+    old.keys()
+        .chain(new.keys())
+        .map(String::as_str)
+        .filter(|name| !COMMON.contains(name) && old.get(*name) != new.get(*name))
 }
 
 /// Whether changing the options requires a new connection check.
-pub fn needs_connection_check(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> bool {
+pub fn needs_connection_check(
+    old: &BTreeMap<String, String>,
+    new: &BTreeMap<String, String>,
+) -> bool {
     changed(old, new).next().is_some()
 }
 
@@ -100,10 +125,15 @@ pub(crate) struct StrictReader(pub(crate) Box<dyn SourceReader>);
 impl SourceReader for StrictReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         let batch = self.0.next(max_rows).await?;
-        match batch.as_ref().and_then(|b| b.errors.iter().find(|record| !eddyline_formats::MissingColumns::is_warning(record))) {
+        match batch.as_ref().and_then(|b| {
+            b.errors.iter().find(|record| !eddyline_formats::MissingColumns::is_warning(record))
+        }) {
             None => Ok(batch),
-            Some(error) => Err(Error::user(SqlState::INVALID_TEXT, format!("a record cannot be read: {}", error.message))
-                .with_detail(error.source_position.clone().unwrap_or_default())),
+            Some(error) => Err(Error::user(
+                SqlState::INVALID_TEXT,
+                format!("a record cannot be read: {}", error.message),
+            )
+            .with_detail(error.source_position.clone().unwrap_or_default())),
         }
     }
 }
@@ -129,7 +159,12 @@ pub(crate) struct ThrottledReader {
 
 impl ThrottledReader {
     /// One of `count` readers that share a limit. Those with the same pace use what the others leave.
-    pub(crate) fn new(reader: Box<dyn SourceReader>, limit: u64, count: u32, pace: Arc<SharedPace>) -> Self {
+    pub(crate) fn new(
+        reader: Box<dyn SourceReader>,
+        limit: u64,
+        count: u32,
+        pace: Arc<SharedPace>,
+    ) -> Self {
         let mut this = ThrottledReader { reader, pace, limit, rate: 0.0 };
         this.set_share(1.0 / f64::from(count.max(1)));
         this
@@ -164,7 +199,11 @@ impl SourceReader for ThrottledReader {
 /// Wraps a writer with its sink's rate limit, if any.
 pub fn throttled(spec: &ConnectorSpec, writer: Box<dyn SinkWriter>) -> Result<Box<dyn SinkWriter>> {
     Ok(match of_sink(spec)?.limit {
-        Some(limit) => Box::new(ThrottledWriter { writer, limit, pace: RowRateLimiter::new(Some(limit as f64)) }),
+        Some(limit) => Box::new(ThrottledWriter {
+            writer,
+            limit,
+            pace: RowRateLimiter::new(Some(limit as f64)),
+        }),
         None => writer,
     })
 }
@@ -208,7 +247,11 @@ impl SinkWriter for ThrottledWriter {
     }
 
     async fn commit(&mut self, end: i64, epoch: eddyline_types::Epoch) -> Result<()> {
-        if self.limit == 0 && self.batching().commits_snapshots { Ok(()) } else { self.writer.commit(end, epoch).await }
+        if self.limit == 0 && self.batching().commits_snapshots {
+            Ok(())
+        } else {
+            self.writer.commit(end, epoch).await
+        }
     }
 
     async fn maintain(&mut self) -> Result<()> {

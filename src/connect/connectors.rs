@@ -8,8 +8,8 @@ use crate::messages::{self, UndecodedRecord};
 use crate::options::OptionReader;
 use crate::sink::{SinkWriter, SinkWriterParams, planner_options};
 use crate::{
-    ColumnDefaults, ReaderStart, SourceReader, clickhouse, datagen, file, http, iceberg, kafka, kinesis, mqtt, nats, nexmark, preload,
-    redis, search_engine, webhook,
+    ColumnDefaults, ReaderStart, SourceReader, clickhouse, datagen, file, http, iceberg, kafka,
+    kinesis, mqtt, nats, nexmark, preload, redis, search_engine, webhook,
 };
 use arrow::array::RecordBatch;
 use eddyline_protocol::ConnectorSpec;
@@ -59,7 +59,8 @@ struct SinkConnector {
     open: Option<fn(SinkWriterParams) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>>>,
 }
 
-const EMPTY_CONNECTOR: Connector = Connector { name: "", source: None, sink: None, alterable: &[], place: None };
+const EMPTY_CONNECTOR: Connector =
+    Connector { name: "", source: None, sink: None, alterable: &[], place: None };
 
 const SOURCE: SourceConnector = SourceConnector {
     validate: |_| Ok(()),
@@ -69,15 +70,26 @@ const SOURCE: SourceConnector = SourceConnector {
     gives_rows_at_once: false,
 };
 
-const INTERNAL_SINK: SinkConnector = SinkConnector { validate: |_| Ok(()), check_connection: None, open: None };
+const INTERNAL_SINK: SinkConnector =
+    SinkConnector { validate: |_| Ok(()), check_connection: None, open: None };
 
 const FILE_SINK: Connector = Connector {
     sink: Some(SinkConnector {
         validate: |spec| file::FileSinkSpec::parse(spec).map(drop),
-        check_connection: Some(|spec, _| Box::pin(async move { file::FileSinkSpec::parse(&spec)?.check_connection().await })),
-        open: Some(|opening| Box::pin(async move { Ok(Box::new(file::FileSinkWriter::open(opening)?) as _) })),
+        check_connection: Some(|spec, _| {
+            Box::pin(async move { file::FileSinkSpec::parse(&spec)?.check_connection().await })
+        }),
+        open: Some(|opening| {
+            Box::pin(async move { Ok(Box::new(file::FileSinkWriter::open(opening)?) as _) })
+        }),
     }),
-    alterable: &["s3.credentials.", "azblob.credentials.account_key", "azblob.credentials.sas_token", "gcs.credential", "rollover_seconds"],
+    alterable: &[
+        "s3.credentials.",
+        "azblob.credentials.account_key",
+        "azblob.credentials.sas_token",
+        "gcs.credential",
+        "rollover_seconds",
+    ],
     place: Some(file::file_location),
     ..EMPTY_CONNECTOR
 };
@@ -86,7 +98,9 @@ const FILES: Connector = Connector {
     source: Some(SourceConnector {
         validate: |spec| file::FileSpec::parse(spec).map(drop),
         open: Some(|spec, at| Ok(Box::new(file::FileReader::new(spec, at)?))),
-        replay: |spec, defaults, records, access| Box::pin(file::replay(spec, defaults, records, access)),
+        replay: |spec, defaults, records, access| {
+            Box::pin(file::replay(spec, defaults, records, access))
+        },
         ..SOURCE
     }),
     ..FILE_SINK
@@ -94,14 +108,20 @@ const FILES: Connector = Connector {
 
 const CDC_SOURCE: SourceConnector = SourceConnector {
     replay: |_, _, _, _| {
-        let error = Error::unsupported("REPLAY ERRORS is not supported for change data capture: later changes may have followed");
+        let error = Error::unsupported(
+            "REPLAY ERRORS is not supported for change data capture: later changes may have followed",
+        );
         Box::pin(std::future::ready(Err(error.with_hint("Use ALTER TABLE ... RESNAPSHOT."))))
     },
     ..SOURCE
 };
 
 const CDC: Connector = Connector {
-    source: Some(SourceConnector { validate: cdc::validate, check_connection: Some(|spec, _| Box::pin(cdc::set_up(spec))), ..CDC_SOURCE }),
+    source: Some(SourceConnector {
+        validate: cdc::validate,
+        check_connection: Some(|spec, _| Box::pin(cdc::set_up(spec))),
+        ..CDC_SOURCE
+    }),
     alterable: &[
         "mongodb.url",
         "hostname",
@@ -122,9 +142,23 @@ const DATABASE_SINK: Connector = Connector {
     sink: Some(SinkConnector {
         validate: database_sink::validate,
         check_connection: Some(|spec, _| Box::pin(database_sink::check_connection(spec))),
-        open: Some(|opening| Box::pin(async move { Ok(Box::new(database_sink::DatabaseWriter::open(opening).await?) as _) })),
+        open: Some(|opening| {
+            Box::pin(async move {
+                Ok(Box::new(database_sink::DatabaseWriter::open(opening).await?) as _)
+            })
+        }),
     }),
-    alterable: &["host", "port", "user", "password", "ssl.", "ssl_mode", "timeout", "jdbc.url", AUTO_SCHEMA_CHANGE],
+    alterable: &[
+        "host",
+        "port",
+        "user",
+        "password",
+        "ssl.",
+        "ssl_mode",
+        "timeout",
+        "jdbc.url",
+        AUTO_SCHEMA_CHANGE,
+    ],
     ..EMPTY_CONNECTOR
 };
 
@@ -132,9 +166,22 @@ const SEARCH_ENGINE: Connector = Connector {
     sink: Some(SinkConnector {
         validate: |spec| search_engine::SearchSinkSpec::parse(spec).map(drop),
         check_connection: Some(|spec, _| Box::pin(search_engine::check_connection(spec))),
-        open: Some(|opening| Box::pin(async move { Ok(Box::new(search_engine::SearchWriter::open(opening).await?) as _) })),
+        open: Some(|opening| {
+            Box::pin(
+                async move { Ok(Box::new(search_engine::SearchWriter::open(opening).await?) as _) },
+            )
+        }),
     }),
-    alterable: &["url", "username", "password", "api_key", "ssl.", "timeout", "batch_num_messages", "batch_size_kb"],
+    alterable: &[
+        "url",
+        "username",
+        "password",
+        "api_key",
+        "ssl.",
+        "timeout",
+        "batch_num_messages",
+        "batch_size_kb",
+    ],
     ..EMPTY_CONNECTOR
 };
 
@@ -146,15 +193,30 @@ static CONNECTORS: [Connector; 28] = [
         ..EMPTY_CONNECTOR
     },
     Connector { name: "azblob", ..FILES },
-    Connector { name: "blackhole", sink: Some(SinkConnector { validate: validate_blackhole, ..INTERNAL_SINK }), ..EMPTY_CONNECTOR },
+    Connector {
+        name: "blackhole",
+        sink: Some(SinkConnector { validate: validate_blackhole, ..INTERNAL_SINK }),
+        ..EMPTY_CONNECTOR
+    },
     Connector {
         name: "clickhouse",
         sink: Some(SinkConnector {
             validate: |spec| clickhouse::ClickHouseSpec::parse(spec).map(drop),
             check_connection: Some(|spec, _| Box::pin(clickhouse::check_connection(spec))),
-            open: Some(|opening| Box::pin(async move { Ok(Box::new(clickhouse::ClickHouseWriter::open(opening).await?) as _) })),
+            open: Some(|opening| {
+                Box::pin(async move {
+                    Ok(Box::new(clickhouse::ClickHouseWriter::open(opening).await?) as _)
+                })
+            }),
         }),
-        alterable: &["clickhouse.url", "clickhouse.user", "clickhouse.password", "ssl.", "timeout", "batch."],
+        alterable: &[
+            "clickhouse.url",
+            "clickhouse.user",
+            "clickhouse.password",
+            "ssl.",
+            "timeout",
+            "batch.",
+        ],
         ..EMPTY_CONNECTOR
     },
     Connector {
@@ -162,7 +224,12 @@ static CONNECTORS: [Connector; 28] = [
         source: Some(SourceConnector {
             validate: |spec| datagen::DatagenSpec::parse(spec).map(drop),
             open: Some(|spec, at| {
-                Ok(Box::new(datagen::DatagenReader::new(datagen::DatagenSpec::parse(spec)?, at.index, at.count, &at.offsets)?))
+                Ok(Box::new(datagen::DatagenReader::new(
+                    datagen::DatagenSpec::parse(spec)?,
+                    at.index,
+                    at.count,
+                    &at.offsets,
+                )?))
             }),
             gives_rows_at_once: true,
             ..SOURCE
@@ -178,9 +245,15 @@ static CONNECTORS: [Connector; 28] = [
         sink: Some(SinkConnector {
             validate: |spec| http::HttpSinkSpec::parse(spec).map(drop),
             check_connection: Some(|spec, _| {
-                Box::pin(async move { Ok(Vec::from_iter(http::HttpSinkSpec::parse(&spec)?.unreachable_warning().await)) })
+                Box::pin(async move {
+                    Ok(Vec::from_iter(
+                        http::HttpSinkSpec::parse(&spec)?.unreachable_warning().await,
+                    ))
+                })
             }),
-            open: Some(|opening| Box::pin(async move { Ok(Box::new(http::HttpWriter::open(opening)?) as _) })),
+            open: Some(|opening| {
+                Box::pin(async move { Ok(Box::new(http::HttpWriter::open(opening)?) as _) })
+            }),
         }),
         alterable: &["http.", "signature."],
         ..EMPTY_CONNECTOR
@@ -189,15 +262,27 @@ static CONNECTORS: [Connector; 28] = [
         name: ICEBERG,
         source: Some(SourceConnector {
             validate: iceberg::source::validate,
-            check_connection: Some(|spec, access| Box::pin(iceberg::source::check_connection(spec, access))),
+            check_connection: Some(|spec, access| {
+                Box::pin(iceberg::source::check_connection(spec, access))
+            }),
             open: Some(|spec, at| Ok(Box::new(iceberg::source::IcebergReader::open(spec, at)?))),
-            replay: |_, _, _, _| Box::pin(async { Err(Error::unsupported("REPLAY ERRORS is not supported for Iceberg tables")) }),
+            replay: |_, _, _, _| {
+                Box::pin(async {
+                    Err(Error::unsupported("REPLAY ERRORS is not supported for Iceberg tables"))
+                })
+            },
             ..SOURCE
         }),
         sink: Some(SinkConnector {
             validate: iceberg::sink::validate,
-            check_connection: Some(|spec, access| Box::pin(iceberg::sink::check_connection(spec, access))),
-            open: Some(|opening| Box::pin(async move { Ok(Box::new(iceberg::sink::IcebergWriter::open(opening).await?) as _) })),
+            check_connection: Some(|spec, access| {
+                Box::pin(iceberg::sink::check_connection(spec, access))
+            }),
+            open: Some(|opening| {
+                Box::pin(async move {
+                    Ok(Box::new(iceberg::sink::IcebergWriter::open(opening).await?) as _)
+                })
+            }),
         }),
         alterable: &[
             "catalog.",
@@ -222,14 +307,22 @@ static CONNECTORS: [Connector; 28] = [
         name: "kafka",
         source: Some(SourceConnector {
             validate: |spec| kafka::KafkaSpec::parse(spec).map(drop),
-            check_connection: Some(|spec, _| Box::pin(async move { kafka::count_topics(spec).await.map(drop) })),
+            check_connection: Some(|spec, _| {
+                Box::pin(async move { kafka::count_topics(spec).await.map(drop) })
+            }),
             open: Some(kafka::shared),
             ..SOURCE
         }),
         sink: Some(SinkConnector {
             validate: |spec| kafka::KafkaSinkSpec::parse(spec).map(drop),
-            check_connection: Some(|spec, _| Box::pin(async move { kafka::check_sink_connection(spec).await.map(|()| Vec::new()) })),
-            open: Some(|opening| Box::pin(async move { Ok(Box::new(kafka::KafkaWriter::open(opening).await?) as _) })),
+            check_connection: Some(|spec, _| {
+                Box::pin(
+                    async move { kafka::check_sink_connection(spec).await.map(|()| Vec::new()) },
+                )
+            }),
+            open: Some(|opening| {
+                Box::pin(async move { Ok(Box::new(kafka::KafkaWriter::open(opening).await?) as _) })
+            }),
         }),
         alterable: &["properties.", "aws."],
         place: None,
@@ -245,9 +338,19 @@ static CONNECTORS: [Connector; 28] = [
         sink: Some(SinkConnector {
             validate: |spec| kinesis::sink::KinesisSinkSpec::parse(spec).map(drop),
             check_connection: Some(|spec, _| Box::pin(kinesis::sink::check_connection(spec))),
-            open: Some(|opening| Box::pin(async move { Ok(Box::new(kinesis::sink::KinesisWriter::open(opening).await?) as _) })),
+            open: Some(|opening| {
+                Box::pin(async move {
+                    Ok(Box::new(kinesis::sink::KinesisWriter::open(opening).await?) as _)
+                })
+            }),
         }),
-        alterable: &["aws.credentials.", "aws.sts.endpoint_url", "endpoint", "timeout", "poll_interval"],
+        alterable: &[
+            "aws.credentials.",
+            "aws.sts.endpoint_url",
+            "endpoint",
+            "timeout",
+            "poll_interval",
+        ],
         place: None,
     },
     Connector { name: MONGODB_CDC, ..CDC },
@@ -262,9 +365,22 @@ static CONNECTORS: [Connector; 28] = [
         sink: Some(SinkConnector {
             validate: |spec| mqtt::sink::MqttSinkSpec::parse(spec).map(drop),
             check_connection: Some(|spec, _| Box::pin(mqtt::sink::check_connection(spec))),
-            open: Some(|opening| Box::pin(async move { Ok(Box::new(mqtt::sink::MqttWriter::open(opening).await?) as _) })),
+            open: Some(|opening| {
+                Box::pin(
+                    async move { Ok(Box::new(mqtt::sink::MqttWriter::open(opening).await?) as _) },
+                )
+            }),
         }),
-        alterable: &["url", "username", "password", "ssl.", "timeout", "max_packet_size", "inflight_messages", "session_expiry"],
+        alterable: &[
+            "url",
+            "username",
+            "password",
+            "ssl.",
+            "timeout",
+            "max_packet_size",
+            "inflight_messages",
+            "session_expiry",
+        ],
         place: None,
     },
     Connector { name: "mysql", ..DATABASE_SINK },
@@ -280,9 +396,23 @@ static CONNECTORS: [Connector; 28] = [
         sink: Some(SinkConnector {
             validate: |spec| nats::sink::NatsSinkSpec::parse(spec).map(drop),
             check_connection: Some(|spec, _| Box::pin(nats::sink::check_connection(spec))),
-            open: Some(|opening| Box::pin(async move { Ok(Box::new(nats::sink::NatsWriter::open(opening).await?) as _) })),
+            open: Some(|opening| {
+                Box::pin(
+                    async move { Ok(Box::new(nats::sink::NatsWriter::open(opening).await?) as _) },
+                )
+            }),
         }),
-        alterable: &["server_url", "connect_mode", "username", "password", "token", "jwt", "nkey", "ssl.", "timeout"],
+        alterable: &[
+            "server_url",
+            "connect_mode",
+            "username",
+            "password",
+            "token",
+            "jwt",
+            "nkey",
+            "ssl.",
+            "timeout",
+        ],
         place: None,
     },
     Connector {
@@ -290,7 +420,12 @@ static CONNECTORS: [Connector; 28] = [
         source: Some(SourceConnector {
             validate: |spec| nexmark::NexmarkSpec::parse(spec).map(drop),
             open: Some(|spec, at| {
-                Ok(Box::new(nexmark::NexmarkReader::new(nexmark::NexmarkSpec::parse(spec)?, at.index, at.count, &at.offsets)?))
+                Ok(Box::new(nexmark::NexmarkReader::new(
+                    nexmark::NexmarkSpec::parse(spec)?,
+                    at.index,
+                    at.count,
+                    &at.offsets,
+                )?))
             }),
             ..SOURCE
         }),
@@ -303,7 +438,9 @@ static CONNECTORS: [Connector; 28] = [
         name: PRELOAD,
         source: Some(SourceConnector {
             validate: preload::check,
-            open: Some(|spec, at| Ok(Box::new(preload::PreloadReader::new(spec, at.index, at.count, &at.offsets)?))),
+            open: Some(|spec, at| {
+                Ok(Box::new(preload::PreloadReader::new(spec, at.index, at.count, &at.offsets)?))
+            }),
             ..SOURCE
         }),
         ..EMPTY_CONNECTOR
@@ -312,8 +449,16 @@ static CONNECTORS: [Connector; 28] = [
         name: "redis",
         sink: Some(SinkConnector {
             validate: |spec| redis::RedisSpec::parse(spec).map(drop),
-            check_connection: Some(|spec, _| Box::pin(async move { redis::RedisWriter::open(&spec, "").await.map(|_| Vec::new()) })),
-            open: Some(|opening| Box::pin(async move { Ok(Box::new(redis::RedisWriter::open(&opening.spec, &opening.name).await?) as _) })),
+            check_connection: Some(|spec, _| {
+                Box::pin(
+                    async move { redis::RedisWriter::open(&spec, "").await.map(|_| Vec::new()) },
+                )
+            }),
+            open: Some(|opening| {
+                Box::pin(async move {
+                    Ok(Box::new(redis::RedisWriter::open(&opening.spec, &opening.name).await?) as _)
+                })
+            }),
         }),
         alterable: &["redis.url", "redis.password", "ssl.", "timeout", "ttl"],
         ..EMPTY_CONNECTOR
@@ -323,7 +468,10 @@ static CONNECTORS: [Connector; 28] = [
     Connector { name: TABLE_SINK, sink: Some(INTERNAL_SINK), ..EMPTY_CONNECTOR },
     Connector {
         name: "webhook",
-        source: Some(SourceConnector { validate: |spec| webhook::WebhookSpec::parse(spec).map(drop), ..SOURCE }),
+        source: Some(SourceConnector {
+            validate: |spec| webhook::WebhookSpec::parse(spec).map(drop),
+            ..SOURCE
+        }),
         alterable: &["signature."],
         ..EMPTY_CONNECTOR
     },
@@ -344,13 +492,17 @@ fn find(spec: &ConnectorSpec) -> Option<&'static Connector> {
 }
 
 fn unknown(spec: &ConnectorSpec, kind: &str, is_of_kind: fn(&Connector) -> bool) -> Error {
-    let known = CONNECTORS.iter().filter(|connector| is_of_kind(connector) && ![PRELOAD, TABLE_SINK, CDC_TABLE].contains(&connector.name));
+    let known = CONNECTORS.iter().filter(|connector| {
+        is_of_kind(connector) && ![PRELOAD, TABLE_SINK, CDC_TABLE].contains(&connector.name)
+    });
     let message = match find(spec) {
         Some(_) => format!("connector \"{}\" cannot be a {kind}", spec.connector),
         None => format!("unknown connector \"{}\"", spec.connector),
     };
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
-        .with_hint(format!("Known connectors of {kind}s: {}.", known.map(|connector| connector.name).collect::<Vec<_>>().join(", ")))
+    Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint(format!(
+        "Known connectors of {kind}s: {}.",
+        known.map(|connector| connector.name).collect::<Vec<_>>().join(", ")
+    ))
 }
 
 fn source(spec: &ConnectorSpec) -> Result<&'static SourceConnector> {
@@ -360,13 +512,18 @@ fn source(spec: &ConnectorSpec) -> Result<&'static SourceConnector> {
 }
 
 fn sink(spec: &ConnectorSpec) -> Result<&'static SinkConnector> {
-    find(spec).and_then(|connector| connector.sink.as_ref()).ok_or_else(|| unknown(spec, "sink", |connector| connector.sink.is_some()))
+    find(spec)
+        .and_then(|connector| connector.sink.as_ref())
+        .ok_or_else(|| unknown(spec, "sink", |connector| connector.sink.is_some()))
 }
 
 /// Checks options and columns of a source when it is created; the errors name option and value, with SQLSTATE 22023.
 pub fn validate(spec: &ConnectorSpec) -> Result<()> {
     if spec.columns.is_empty() {
-        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "a source needs at least one column"));
+        return Err(Error::user(
+            SqlState::INVALID_TABLE_DEFINITION,
+            "a source needs at least one column",
+        ));
     }
     if spec.connector == CDC_TABLE {
         // The common options belong to its source.
@@ -374,7 +531,9 @@ pub fn validate(spec: &ConnectorSpec) -> Result<()> {
     }
     let common = common::of_source(spec)?;
     if spec.is_cdc() && common.on_error == common::OnError::Stop {
-        return Err(Error::unsupported("on_error = 'stop' is not supported for change data capture"));
+        return Err(Error::unsupported(
+            "on_error = 'stop' is not supported for change data capture",
+        ));
     }
     (source(spec)?.validate)(&common.own)
 }
@@ -391,7 +550,9 @@ pub fn open(spec: &ConnectorSpec, mut start: ReaderStart) -> Result<Box<dyn Sour
     if spec.is_cdc() {
         return cdc::open(&common.own, start, common.limit);
     }
-    let open = source(spec)?.open.ok_or_else(|| Error::internal(format!("connector \"{}\" has no reader", spec.connector)))?;
+    let open = source(spec)?.open.ok_or_else(|| {
+        Error::internal(format!("connector \"{}\" has no reader", spec.connector))
+    })?;
     if common.limit == Some(0) {
         // A paused reader holds no shared connection: on resume, the saved offsets are validated again.
         return Ok(Box::new(PausedReader));
@@ -402,7 +563,11 @@ pub fn open(spec: &ConnectorSpec, mut start: ReaderStart) -> Result<Box<dyn Sour
     }
     let pace = start.pace.clone();
     let reader = open(&common.own, start)?;
-    let reader = if common.on_error == common::OnError::Stop { Box::new(StrictReader(reader)) } else { reader };
+    let reader = if common.on_error == common::OnError::Stop {
+        Box::new(StrictReader(reader))
+    } else {
+        reader
+    };
     Ok(match common.limit {
         Some(limit) => Box::new(ThrottledReader::new(reader, limit, count, pace)),
         None => reader,
@@ -426,19 +591,25 @@ pub fn gives_rows_at_once(spec: &ConnectorSpec) -> bool {
 
 /// Whether a source misses the messages that are published before its reader has started.
 pub fn starts_at_subscription(spec: &ConnectorSpec) -> bool {
-    !is_paused(spec) && (spec.acknowledges() || spec.options.get("scan.startup.mode").is_some_and(|mode| mode == "latest"))
+    !is_paused(spec)
+        && (spec.acknowledges()
+            || spec.options.get("scan.startup.mode").is_some_and(|mode| mode == "latest"))
 }
 
 /// Whether a source has stored messages to catch up with. A generator has none.
 pub fn has_backlog(spec: &ConnectorSpec) -> bool {
-    MESSAGE_LOGS.contains(&spec.connector.as_str()) || spec.has_snapshots() || find(spec).is_some_and(|connector| connector.place.is_some())
+    MESSAGE_LOGS.contains(&spec.connector.as_str())
+        || spec.has_snapshots()
+        || find(spec).is_some_and(|connector| connector.place.is_some())
 }
 
 /// Whether a reader of a replaced source can continue at its offsets.
 pub fn has_same_offsets(old: &ConnectorSpec, new: &ConnectorSpec) -> bool {
     let mut new = new.clone();
     // These describe columns, or only say where a reader without offsets begins.
-    let is_irrelevant = |name: &String| ["fields.", "include.", "scan.startup."].iter().any(|prefix| name.starts_with(prefix));
+    let is_irrelevant = |name: &String| {
+        ["fields.", "include.", "scan.startup."].iter().any(|prefix| name.starts_with(prefix))
+    };
     new.options.retain(|name, _| !is_irrelevant(name));
     new.options.extend(old.options.clone().into_iter().filter(|(name, _)| is_irrelevant(name)));
     old.connector == new.connector
@@ -449,7 +620,10 @@ pub fn has_same_offsets(old: &ConnectorSpec, new: &ConnectorSpec) -> bool {
 
 /// Whether a source or sink is paused.
 pub fn is_paused(spec: &ConnectorSpec) -> bool {
-    [common::of_source(spec), common::of_sink(spec)].into_iter().flatten().any(|common| common.limit == Some(0))
+    [common::of_source(spec), common::of_sink(spec)]
+        .into_iter()
+        .flatten()
+        .any(|common| common.limit == Some(0))
 }
 
 /// Rejects a name that is not a sink connector.
@@ -464,7 +638,10 @@ pub fn validate_sink(spec: &ConnectorSpec) -> Result<()> {
 
 /// Checks that a sink's target is reachable and accepts its rows. Takes a few seconds at most.
 /// Returns warnings.
-pub async fn check_sink_connection(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<Vec<String>> {
+pub async fn check_sink_connection(
+    spec: &ConnectorSpec,
+    access: &AccessPolicy,
+) -> Result<Vec<String>> {
     let connector = sink(spec)?;
     let own = common::of_sink(spec)?.own;
     match connector.check_connection {
@@ -476,27 +653,48 @@ pub async fn check_sink_connection(spec: &ConnectorSpec, access: &AccessPolicy) 
 /// Opens the writer of a sink.
 pub async fn open_sink(opening: SinkWriterParams) -> Result<Box<dyn SinkWriter>> {
     let spec = opening.spec.clone();
-    let open = sink(&spec)?.open.ok_or_else(|| Error::internal(format!("connector \"{}\" has no writer", spec.connector)))?;
-    common::throttled(&spec, open(SinkWriterParams { spec: common::of_sink(&spec)?.own, ..opening }).await?)
+    let open = sink(&spec)?.open.ok_or_else(|| {
+        Error::internal(format!("connector \"{}\" has no writer", spec.connector))
+    })?;
+    common::throttled(
+        &spec,
+        open(SinkWriterParams { spec: common::of_sink(&spec)?.own, ..opening }).await?,
+    )
 }
 
 /// An option that differs in `new` although ALTER may not change it.
-pub fn changed_immutable_option<'a>(spec: &'a ConnectorSpec, new: &'a BTreeMap<String, String>) -> Option<&'a str> {
+pub fn changed_immutable_option<'a>(
+    spec: &'a ConnectorSpec,
+    new: &'a BTreeMap<String, String>,
+) -> Option<&'a str> {
     let alterable = find(spec).map_or(&[][..], |connector| connector.alterable);
-    let is_listed = |name: &str| alterable.iter().any(|free| name == *free || free.ends_with('.') && name.starts_with(free));
-    let has_new_keys = |name: &str| {
-        let is_location = options::find(name).is_some_and(|option| option.value == options::OptionType::Location);
-        is_location
-            && spec.options.get(name).zip(new.get(name)).is_some_and(|(old, new)| store_address(name, old) == store_address(name, new))
+    let is_listed = |name: &str| {
+        alterable.iter().any(|free| name == *free || free.ends_with('.') && name.starts_with(free))
     };
-    let is_free = |name: &str| is_listed(name) || has_new_keys(name) || name == eddyline_protocol::cdc::SNAPSHOT_REQUEST;
+    let has_new_keys = |name: &str| {
+        let is_location =
+            options::find(name).is_some_and(|option| option.value == options::OptionType::Location);
+        is_location
+            && spec
+                .options
+                .get(name)
+                .zip(new.get(name))
+                .is_some_and(|(old, new)| store_address(name, old) == store_address(name, new))
+    };
+    let is_free = |name: &str| {
+        is_listed(name) || has_new_keys(name) || name == eddyline_protocol::cdc::SNAPSHOT_REQUEST
+    };
     common::changed(&spec.options, new).find(|name| !is_free(name))
 }
 
 /// The parts of a store's URL that are no credentials.
 fn store_address(option: &str, url: &str) -> Vec<String> {
     let shown = options::redacted(option, url);
-    shown.split(['?', '&']).filter(|part| !part.ends_with(&format!("={}", options::REDACTED))).map(str::to_owned).collect()
+    shown
+        .split(['?', '&'])
+        .filter(|part| !part.ends_with(&format!("={}", options::REDACTED)))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// The location of a source's or sink's files.

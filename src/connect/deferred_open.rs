@@ -25,10 +25,18 @@ struct WaitingReader<F> {
 }
 
 /// Opens a reader with `attempt`. If that is denied, returns a reader that keeps retrying.
-pub fn open_when_allowed(spec: &ConnectorSpec, mut attempt: impl FnMut() -> OpenAttempt + Send + 'static) -> Result<Box<dyn SourceReader>> {
+pub fn open_when_allowed(
+    spec: &ConnectorSpec,
+    mut attempt: impl FnMut() -> OpenAttempt + Send + 'static,
+) -> Result<Box<dyn SourceReader>> {
     match attempt() {
         Ok(opened) => opened,
-        Err(_) => Ok(Box::new(WaitingReader { attempt, schema: schema_of(&spec.columns), reader: None, outage: None })),
+        Err(_) => Ok(Box::new(WaitingReader {
+            attempt,
+            schema: schema_of(&spec.columns),
+            reader: None,
+            outage: None,
+        })),
     }
 }
 
@@ -47,9 +55,15 @@ impl<F: FnMut() -> OpenAttempt + Send> SourceReader for WaitingReader<F> {
                 Err(refusal) => Some(with_hint(&refusal)),
             };
             if outage != self.outage {
-                outage.iter().for_each(|error| tracing::warn!(error, "a source is not allowed to open"));
+                outage
+                    .iter()
+                    .for_each(|error| tracing::warn!(error, "a source is not allowed to open"));
                 self.outage.clone_from(&outage);
-                let nothing = SourceBatch::new(RecordBatch::new_empty(self.schema.clone()), Vec::new(), Offsets::new());
+                let nothing = SourceBatch::new(
+                    RecordBatch::new_empty(self.schema.clone()),
+                    Vec::new(),
+                    Offsets::new(),
+                );
                 return Ok(Some(SourceBatch { outage, ..nothing }));
             }
             if self.reader.is_none() {

@@ -19,9 +19,21 @@ const SAMPLING_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The columns of an authorized source, from its schema or from a sample, and the name of its encoding.
-pub async fn infer_schema(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<(InferredSchema, String)> {
-    if ["schema.registry", "schema.location", crate::aws::glue::SCHEMA_ARN].iter().any(|name| spec.encode_options.contains_key(*name)) {
-        return Ok((InferredSchema { columns: registered_columns(spec).await?, ..InferredSchema::default() }, spec.encode.clone()));
+pub async fn infer_schema(
+    spec: &ConnectorSpec,
+    access: &AccessPolicy,
+) -> Result<(InferredSchema, String)> {
+    if ["schema.registry", "schema.location", crate::aws::glue::SCHEMA_ARN]
+        .iter()
+        .any(|name| spec.encode_options.contains_key(*name))
+    {
+        return Ok((
+            InferredSchema {
+                columns: registered_columns(spec).await?,
+                ..InferredSchema::default()
+            },
+            spec.encode.clone(),
+        ));
     }
     let sampled = async {
         if spec.has_snapshots() {
@@ -33,24 +45,37 @@ pub async fn infer_schema(spec: &ConnectorSpec, access: &AccessPolicy) -> Result
         let files = FileSnapshot::list(spec, access).await?;
         Ok((files.infer(&[]).await?, files.spec.encode))
     };
-    let inferred = clock::timeout(SAMPLING_TIMEOUT, sampled).await.unwrap_or_else(|| Err(Error::unavailable("reading a sample timed out")));
+    let inferred = clock::timeout(SAMPLING_TIMEOUT, sampled)
+        .await
+        .unwrap_or_else(|| Err(Error::unavailable("reading a sample timed out")));
     inferred.map_err(|error| error.context("cannot infer the columns"))
 }
 
 /// Reads the oldest messages, wherever the source itself starts.
 async fn sample_topic(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<InferredSchema> {
     if spec.acknowledges() {
-        return Err(
-            Error::unsupported("a sample would consume messages that the broker does not deliver again").with_hint("Declare the columns.")
-        );
+        return Err(Error::unsupported(
+            "a sample would consume messages that the broker does not deliver again",
+        )
+        .with_hint("Declare the columns."));
     }
     let (csv, locale) = match MessageFormat::parse(spec, 1)?.settings.encoding {
         MessageEncoding::Json(options) => (None, options.locale),
         MessageEncoding::Csv(format) => (Some(format.clone()), format.locale),
-        _ => return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "the messages have no fields").with_hint("Declare one column.")),
+        _ => {
+            return Err(Error::user(
+                SqlState::INVALID_TABLE_DEFINITION,
+                "the messages have no fields",
+            )
+            .with_hint("Declare one column."));
+        }
     };
     let mut options = common::of_source(spec)?.own.options;
-    options.retain(|name, _| !["scan.startup.", "include.", "properties.group.id"].iter().any(|prefix| name.starts_with(prefix)));
+    options.retain(|name, _| {
+        !["scan.startup.", "include.", "properties.group.id"]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+    });
     let columns = vec![ColumnDef::new("value", DataType::Binary)];
     let raw = ConnectorSpec {
         options,
@@ -61,13 +86,20 @@ async fn sample_topic(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<Inf
         ..spec.clone()
     };
     connectors::check_connection(&raw, access).await?;
-    let mut reader = connectors::open(&raw, ReaderStart { count: 1, is_private: true, ..ReaderStart::default() })?;
+    let mut reader = connectors::open(
+        &raw,
+        ReaderStart { count: 1, is_private: true, ..ReaderStart::default() },
+    )?;
     let (mut sampler, mut count) = (SchemaSampler::new(locale), 0);
     while let Some(batch) = reader.next(1024).await? {
         batch.outage.map_or(Ok(()), |outage| Err(Error::unavailable(outage)))?;
         for message in batch.rows.column(0).as_binary::<i32>().iter().flatten() {
             match &csv {
-                Some(format) => sampler.add_csv_message(message, format, spec.encode_options.contains_key("delimiter"))?,
+                Some(format) => sampler.add_csv_message(
+                    message,
+                    format,
+                    spec.encode_options.contains_key("delimiter"),
+                )?,
                 None => sampler.add_json(message, spec.format == "debezium")?,
             }
         }
@@ -81,17 +113,27 @@ async fn sample_topic(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<Inf
 
 /// A warning if an authorized source finds no files or topics, or does not reach its schema registry. They may still come.
 pub async fn source_warning(spec: &ConnectorSpec, access: &AccessPolicy) -> Option<String> {
-    if let Some(registry) = MessageFormat::parse(spec, 1).ok().and_then(|format| format.schemas.registry)
+    if let Some(registry) =
+        MessageFormat::parse(spec, 1).ok().and_then(|format| format.schemas.registry)
         && let Err(error) = registry.probe(PROBE_TIMEOUT).await
     {
         return Some(format!("{error}; the source keeps trying"));
     }
-    if spec.options.contains_key("topic.pattern") && crate::kafka::count_topics(common::of_source(spec).ok()?.own).await.ok()? == 0 {
-        return Some("no topic matches option \"topic.pattern\"; the source waits for topics".to_owned());
+    if spec.options.contains_key("topic.pattern")
+        && crate::kafka::count_topics(common::of_source(spec).ok()?.own).await.ok()? == 0
+    {
+        return Some(
+            "no topic matches option \"topic.pattern\"; the source waits for topics".to_owned(),
+        );
     }
     connectors::place(spec).ok()??;
     match clock::timeout(PROBE_TIMEOUT, FileSnapshot::list(spec, access)).await {
-        Some(listed) => listed.err().map(|error| format!("{}; the source waits for files", error.message())),
-        None => Some(format!("the store has not listed the files within {} s; the source keeps trying", PROBE_TIMEOUT.as_secs())),
+        Some(listed) => {
+            listed.err().map(|error| format!("{}; the source waits for files", error.message()))
+        }
+        None => Some(format!(
+            "the store has not listed the files within {} s; the source keeps trying",
+            PROBE_TIMEOUT.as_secs()
+        )),
     }
 }

@@ -36,10 +36,19 @@ impl CallBudget {
 
     /// The limit that a period's usage has reached, and when the next period begins, in words.
     pub fn exhausted(&self, requests: u64, tokens: u64, now_ms: u64) -> Option<String> {
-        let limits = [("budget_requests", self.requests, requests), ("budget_tokens", self.tokens, tokens)];
-        let (name, limit, used) = limits.into_iter().find(|(_, limit, used)| limit.is_some_and(|limit| *used >= limit))?;
-        let end = chrono::DateTime::from_timestamp_millis((self.period_start_ms(now_ms) + self.period.as_millis() as u64) as i64);
-        Some(format!("{used} used of {name} = {}; calls resume at {}", limit?, end.unwrap_or_default()))
+        let limits =
+            [("budget_requests", self.requests, requests), ("budget_tokens", self.tokens, tokens)];
+        let (name, limit, used) = limits
+            .into_iter()
+            .find(|(_, limit, used)| limit.is_some_and(|limit| *used >= limit))?;
+        let end = chrono::DateTime::from_timestamp_millis(
+            (self.period_start_ms(now_ms) + self.period.as_millis() as u64) as i64,
+        );
+        Some(format!(
+            "{used} used of {name} = {}; calls resume at {}",
+            limit?,
+            end.unwrap_or_default()
+        ))
     }
 }
 

@@ -3,9 +3,14 @@
 //! The first shard reads the whole source, because these brokers order messages across what would be its splits.
 
 use crate::in_flight::InFlightRequest;
-use crate::message_rows::{BrokerMessage, MessageColumns, MessageMetadata, MessageOutcome, MessageRows, bytes_datum, time_datum};
+use crate::message_rows::{
+    BrokerMessage, MessageColumns, MessageMetadata, MessageOutcome, MessageRows, bytes_datum,
+    time_datum,
+};
 use crate::options::{OptionReader, invalid};
-use crate::{Offsets, ReaderStart, SourceBatch, SourceCheckpoints, SourceReader, error_at, with_hint};
+use crate::{
+    Offsets, ReaderStart, SourceBatch, SourceCheckpoints, SourceReader, error_at, with_hint,
+};
 use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_env::{clock, spawn};
@@ -39,14 +44,21 @@ pub(crate) enum FeedStartup {
 
 impl FeedStartup {
     pub fn parse(options: &mut OptionReader<'_>) -> Result<Self> {
-        let time = options.parse::<i64>("scan.startup.timestamp.millis", "milliseconds since 1970-01-01")?;
+        let time = options
+            .parse::<i64>("scan.startup.timestamp.millis", "milliseconds since 1970-01-01")?;
         match (options.text("scan.startup.mode"), time) {
             (None | Some("earliest"), None) => Ok(FeedStartup::Earliest),
             (Some("latest"), None) => Ok(FeedStartup::Latest),
-            (None | Some("timestamp"), Some(time)) if (0..=clock::unix_millis() as i64).contains(&time) => Ok(FeedStartup::Time(time)),
-            (None | Some("timestamp"), Some(time)) => {
-                Err(invalid("scan.startup.timestamp.millis", &time.to_string(), "a time in the past"))
+            (None | Some("timestamp"), Some(time))
+                if (0..=clock::unix_millis() as i64).contains(&time) =>
+            {
+                Ok(FeedStartup::Time(time))
             }
+            (None | Some("timestamp"), Some(time)) => Err(invalid(
+                "scan.startup.timestamp.millis",
+                &time.to_string(),
+                "a time in the past",
+            )),
             (mode, _) => Err(invalid(
                 "scan.startup.mode",
                 mode.unwrap_or_default(),
@@ -91,7 +103,13 @@ impl FeedBatch {
 
     /// Records that messages are lost.
     pub fn note_gap(&mut self, message: impl Into<String>) {
-        self.errors.push(error_at(&json!({ "split": self.split }), "source", &Error::user(SqlState::IO_ERROR, message), None, None));
+        self.errors.push(error_at(
+            &json!({ "split": self.split }),
+            "source",
+            &Error::user(SqlState::IO_ERROR, message),
+            None,
+            None,
+        ));
     }
 }
 
@@ -108,21 +126,29 @@ impl BrokerMessage for SplitMessage<'_> {
         match part {
             MessageMetadata::Key => bytes_datum(message.key.as_deref()),
             MessageMetadata::Topic => Datum::Text(message.topic.as_ref().into()),
-            MessageMetadata::Partition => {
-                split.rsplit('-').next().and_then(|number| number.parse().ok()).map_or(Datum::Null, Datum::Integer)
-            }
+            MessageMetadata::Partition => split
+                .rsplit('-')
+                .next()
+                .and_then(|number| number.parse().ok())
+                .map_or(Datum::Null, Datum::Integer),
             MessageMetadata::Offset => Datum::Integer(message.sequence as i64),
             MessageMetadata::Timestamp => time_datum(message.millis),
-            MessageMetadata::Header(name) => {
-                bytes_datum(message.headers.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_bytes()))
-            }
+            MessageMetadata::Header(name) => bytes_datum(
+                message
+                    .headers
+                    .iter()
+                    .find(|(own, _)| own == name)
+                    .map(|(_, value)| value.as_bytes()),
+            ),
         }
     }
 
     fn position(&self) -> serde_json::Value {
         match &self.1.token {
             Some(token) => json!({ "split": self.0, "offset": token }),
-            None => json!({ "topic": String::from_utf8_lossy(&self.1.topic), "offset": self.1.sequence }),
+            None => {
+                json!({ "topic": String::from_utf8_lossy(&self.1.topic), "offset": self.1.sequence })
+            }
         }
     }
 }
@@ -149,7 +175,8 @@ async fn keep_running(mut feed: Box<dyn MessageFeed>, out: FeedSender) {
     loop {
         let began = clock::now();
         let Err(error) = feed.run(&out).await;
-        wait = if began.elapsed() > MAX_BACKOFF { MIN_BACKOFF } else { (wait * 2).min(MAX_BACKOFF) };
+        wait =
+            if began.elapsed() > MAX_BACKOFF { MIN_BACKOFF } else { (wait * 2).min(MAX_BACKOFF) };
         if out.send(Err(error)).await.is_err() {
             return;
         }
@@ -172,7 +199,11 @@ pub(crate) fn open(
     let rows = MessageRows::new(spec, columns, &start.defaults)?;
     let (out, batches) = mpsc::channel(1);
     let is_active = start.index == 0;
-    let task = if is_active { spawn::source(keep_running(feed, out)) } else { spawn::source(report_idle(out)) };
+    let task = if is_active {
+        spawn::source(keep_running(feed, out))
+    } else {
+        spawn::source(report_idle(out))
+    };
     Ok(Box::new(FeedReader {
         rows,
         batches,
@@ -226,7 +257,9 @@ impl FeedReader {
                 break;
             }
         }
-        offsets.extend(last.map(|last| (batch.split.clone(), last.token.unwrap_or_else(|| last.sequence.to_string()))));
+        offsets.extend(last.map(|last| {
+            (batch.split.clone(), last.token.unwrap_or_else(|| last.sequence.to_string()))
+        }));
         if batch.messages.is_empty() {
             offsets.append(&mut batch.after);
         }
@@ -237,10 +270,13 @@ impl FeedReader {
         let errors = self.rows.take_errors();
         let (rows, weights) = self.rows.decoder.columns().finish_changes()?;
         let FeedBatch { split, messages, backlog, ends, ended, .. } = &self.current;
-        let rest = messages.front().map(|next| (split, next.millis.map_or(self.started_ms, |millis| millis.max(0) as u64)));
+        let rest = messages.front().map(|next| {
+            (split, next.millis.map_or(self.started_ms, |millis| millis.max(0) as u64))
+        });
         let unread = || backlog.iter().map(|(split, since)| (split, *since)).chain(rest);
         let oldest = unread().map(|(_, since)| since).min();
-        self.is_caught_up |= self.outage.is_none() && oldest.is_none_or(|since| since > self.started_ms);
+        self.is_caught_up |=
+            self.outage.is_none() && oldest.is_none_or(|since| since > self.started_ms);
         self.is_quiet = self.outage.is_none() && oldest.is_none();
         let runs = Vec::from_iter((rows.num_rows() > 0).then(|| (split.clone(), rows.num_rows())));
         Ok(SourceBatch {
@@ -263,12 +299,20 @@ impl FeedReader {
     /// Makes the next message decodable, or takes the next batch. Cancel-safe.
     async fn prepare(&mut self) -> Result<Result<()>> {
         if let Some(id) = self.awaited_schema {
-            return Ok(self.rows.load_schema(id, self.outage.is_some()).await.map(|()| self.awaited_schema = None));
+            return Ok(self
+                .rows
+                .load_schema(id, self.outage.is_some())
+                .await
+                .map(|()| self.awaited_schema = None));
         }
         if !self.current.messages.is_empty() {
             return Ok(Ok(()));
         }
-        let next = self.batches.recv().await.ok_or_else(|| Error::internal("the client of a source ended"))?;
+        let next = self
+            .batches
+            .recv()
+            .await
+            .ok_or_else(|| Error::internal("the client of a source ended"))?;
         Ok(next.map(|batch| self.current = batch))
     }
 }
@@ -282,10 +326,16 @@ impl SourceReader for FeedReader {
                 tracing::warn!(error = crate::redact::for_log(reason), "a source is interrupted");
             }
             self.outage = outage;
-            let offsets = if self.outage.is_none() { self.decode(max_rows) } else { Offsets::new() };
+            let offsets =
+                if self.outage.is_none() { self.decode(max_rows) } else { Offsets::new() };
             let was_quiet = self.is_quiet;
             let batch = self.emit(offsets)?;
-            if self.has_watermark || !(was_quiet && self.is_quiet && batch.offsets.is_empty() && batch.errors.is_empty()) {
+            if self.has_watermark
+                || !(was_quiet
+                    && self.is_quiet
+                    && batch.offsets.is_empty()
+                    && batch.errors.is_empty())
+            {
                 return Ok(Some(batch));
             }
         }
@@ -296,7 +346,10 @@ impl SourceReader for FeedReader {
 pub(crate) fn stored_number(offsets: &Offsets, name: &str) -> Result<Option<u64>> {
     offsets
         .get(name)
-        .map(|text| text.parse().map_err(|_| Error::corruption(format!("the saved offset \"{text}\" is no number"))))
+        .map(|text| {
+            text.parse()
+                .map_err(|_| Error::corruption(format!("the saved offset \"{text}\" is no number")))
+        })
         .transpose()
 }
 
@@ -314,7 +367,11 @@ pub(crate) struct PendingAcks {
 
 impl PendingAcks {
     pub fn new(start: &ReaderStart) -> Result<Self> {
-        let needs_table = || Error::unsupported("a source that acknowledges messages can only fill a table with declared columns");
+        let needs_table = || {
+            Error::unsupported(
+                "a source that acknowledges messages can only fill a table with declared columns",
+            )
+        };
         let checkpoints = start.checkpoints.clone().ok_or_else(needs_table)?;
         let count = stored_number(&start.offsets, BATCH_NOTE)?.unwrap_or(0);
         let (sent, wanted) = watch::channel(count);
@@ -349,13 +406,22 @@ impl PendingAcks {
 }
 
 /// A broker stops at a limit of unacknowledged messages, so the next regular checkpoint would be too late.
-async fn follow_checkpoints(checkpoints: Arc<dyn SourceCheckpoints>, mut wanted: watch::Receiver<u64>, reached: watch::Sender<u64>) {
+async fn follow_checkpoints(
+    checkpoints: Arc<dyn SourceCheckpoints>,
+    mut wanted: watch::Receiver<u64>,
+    reached: watch::Sender<u64>,
+) {
     let mut wait = CHECKPOINT_INTERVAL;
     while wanted.wait_for(|wanted| *wanted > *reached.borrow()).await.is_ok() {
         // Both requests fail only while the job recovers, and are repeated.
         checkpoints.request_checkpoint().await.ok();
         clock::sleep(wait).await;
-        let durable = checkpoints.durable_offsets().await.and_then(|offsets| stored_number(&offsets, BATCH_NOTE)).ok().flatten();
+        let durable = checkpoints
+            .durable_offsets()
+            .await
+            .and_then(|offsets| stored_number(&offsets, BATCH_NOTE))
+            .ok()
+            .flatten();
         let has_advanced = durable.is_some_and(|durable| reached.send_replace(durable) < durable);
         wait = if has_advanced { CHECKPOINT_INTERVAL } else { (wait + wait / 4).min(IDLE_REPORT) };
     }

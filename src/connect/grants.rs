@@ -35,7 +35,9 @@ fn rerouted<'a>(old: &'a OptionValues, new: &'a OptionValues) -> Option<&'a str>
     let changed = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
     changed.map(String::as_str).find(|name| match routing(name) {
         CredentialRouting::None => false,
-        CredentialRouting::Address | CredentialRouting::Trust => has_address || old.contains_key(*name),
+        CredentialRouting::Address | CredentialRouting::Trust => {
+            has_address || old.contains_key(*name)
+        }
         CredentialRouting::Transport => old.contains_key(*name),
     })
 }
@@ -70,7 +72,9 @@ impl<'a> ConnectorOwner<'a> {
     ) -> impl Iterator<Item = (&'s String, &'s ConnectionDef)> {
         let given = spec.options.get(option).filter(|_| !spec.encode_options.contains_key(option));
         self.catalog.connections.iter().filter(move |(name, connection)| {
-            given.is_some() && connection.options.get(option) == given && self.may_use(&PrivilegeObject::Connection((*name).clone()))
+            given.is_some()
+                && connection.options.get(option) == given
+                && self.may_use(&PrivilegeObject::Connection((*name).clone()))
         })
     }
 
@@ -78,7 +82,8 @@ impl<'a> ConnectorOwner<'a> {
     pub(crate) fn is_file_granted(&self, spec: &ConnectorSpec, option: &str) -> bool {
         let mut granting_connections = self.granting_connections(spec, option);
         granting_connections.any(|(_, connection)| {
-            ConnectorOwner::new(self.catalog, &connection.owner).is_superuser() && rerouted(&connection.options, &spec.options).is_none()
+            ConnectorOwner::new(self.catalog, &connection.owner).is_superuser()
+                && rerouted(&connection.options, &spec.options).is_none()
         })
     }
 
@@ -88,18 +93,30 @@ impl<'a> ConnectorOwner<'a> {
             let Some(name) = secret_name(value) else { continue };
             let secret = PrivilegeObject::Secret(name.to_owned());
             let granting_connections = || {
-                self.granting_connections(spec, option)
-                    .filter(|(_, lender)| ConnectorOwner::new(self.catalog, &lender.owner).may_use(&secret))
+                self.granting_connections(spec, option).filter(|(_, lender)| {
+                    ConnectorOwner::new(self.catalog, &lender.owner).may_use(&secret)
+                })
             };
-            if self.may_use(&secret) || granting_connections().any(|(_, lender)| rerouted(&lender.options, &spec.options).is_none()) {
+            if self.may_use(&secret)
+                || granting_connections()
+                    .any(|(_, lender)| rerouted(&lender.options, &spec.options).is_none())
+            {
                 continue;
             }
             let moved = granting_connections().find_map(|(connection, lender)| {
-                Some(credential_rerouted_error(option, connection, rerouted(&lender.options, &spec.options)?))
+                Some(credential_rerouted_error(
+                    option,
+                    connection,
+                    rerouted(&lender.options, &spec.options)?,
+                ))
             });
             return Err(moved.unwrap_or_else(|| {
-                permission_denied(&format!("permission denied for secret {name}"))
-                    .with_hint(format!("Role {} needs USAGE on it, or on a connection that has it.", self.name))
+                permission_denied(&format!("permission denied for secret {name}")).with_hint(
+                    format!(
+                        "Role {} needs USAGE on it, or on a connection that has it.",
+                        self.name
+                    ),
+                )
             }));
         }
         Ok(())
@@ -107,16 +124,26 @@ impl<'a> ConnectorOwner<'a> {
 
     /// The connection that a definition names needs USAGE, and its inline credentials stay with its address. `own`: the options that the
     /// definition gives itself. `before`: the options before an ALTER.
-    pub fn check_connection(&self, spec: &ConnectorSpec, name: &str, own: &BTreeSet<String>, before: Option<&OptionValues>) -> Result<()> {
+    pub fn check_connection(
+        &self,
+        spec: &ConnectorSpec,
+        name: &str,
+        own: &BTreeSet<String>,
+        before: Option<&OptionValues>,
+    ) -> Result<()> {
         let object = PrivilegeObject::Connection(name.to_owned());
         let connection = self.catalog.connections.get(name);
         if connection.is_some() && !self.may_use(&object) {
             return Err(permission_denied(&format!("permission denied for connection {name}"))
                 .with_hint(format!("Role {} needs USAGE on it.", self.name)));
         }
-        let is_borrowed = |(option, value): &(&String, &String)| !own.contains(*option) && !options::credentials(option, value).is_empty();
+        let is_borrowed = |(option, value): &(&String, &String)| {
+            !own.contains(*option) && !options::credentials(option, value).is_empty()
+        };
         for (credential, value) in spec.options.iter().filter(is_borrowed) {
-            let home = match connection.filter(|connection| connection.options.get(credential) == Some(value)) {
+            let home = match connection
+                .filter(|connection| connection.options.get(credential) == Some(value))
+            {
                 Some(_) if self.catalog.owns(self.name, &object) => None,
                 Some(connection) => Some(&connection.options),
                 // The connection was dropped: its credentials remain bound to the previous address.
@@ -131,9 +158,14 @@ impl<'a> ConnectorOwner<'a> {
 
     /// The options of a model call. Only a superuser or a connection sets `api_base`.
     pub fn check_endpoint(&self, spec: &ConnectorSpec) -> Result<()> {
-        if spec.options.contains_key("api_base") && !self.is_superuser() && self.granting_connections(spec, "api_base").next().is_none() {
-            return Err(permission_denied("permission denied to set api_base")
-                .with_hint(format!("Role {} needs USAGE on a connection that has it.", self.name)));
+        if spec.options.contains_key("api_base")
+            && !self.is_superuser()
+            && self.granting_connections(spec, "api_base").next().is_none()
+        {
+            return Err(permission_denied("permission denied to set api_base").with_hint(format!(
+                "Role {} needs USAGE on a connection that has it.",
+                self.name
+            )));
         }
         self.check_secrets(spec)
     }

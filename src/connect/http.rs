@@ -3,7 +3,9 @@
 //! Follows Standard Webhooks: `webhook-id`, `webhook-timestamp`, and `webhook-signature`, an HMAC-SHA256 of ID, timestamp and body.
 
 use crate::options::{OptionReader, invalid};
-use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options};
+use crate::sink::{
+    SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options,
+};
 use crate::sink_format::SinkFormat;
 use async_trait::async_trait;
 use eddyline_env::clock;
@@ -40,7 +42,10 @@ impl HttpSinkSpec {
     /// Reads and checks the options.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
         if !matches!(spec.encode.as_str(), "" | "json") {
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "connector \"http\" writes ENCODE JSON only"));
+            return Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "connector \"http\" writes ENCODE JSON only",
+            ));
         }
         let format = SinkFormat::parse(spec)?.format;
         if format == ChangeFormat::Upsert {
@@ -53,18 +58,27 @@ impl HttpSinkSpec {
         let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
         let url = options.required("url", "where requests are sent")?.to_owned();
-        if !reqwest::Url::parse(&url).is_ok_and(|u| matches!(u.scheme(), "http" | "https") && u.has_host()) {
+        if !reqwest::Url::parse(&url)
+            .is_ok_and(|u| matches!(u.scheme(), "http" | "https") && u.has_host())
+        {
             return Err(invalid("url", &url, "a URL such as 'https://host/path'"));
         }
-        let secrets = options.text("signature.secret").map(crate::webhook::standard_keys).unwrap_or_default();
+        let secrets =
+            options.text("signature.secret").map(crate::webhook::standard_keys).unwrap_or_default();
         let batch_size = options.number("batch.rows", 1, 1)? as usize;
         let mut headers = Vec::new();
-        for (name, value) in spec.options.iter().filter_map(|(n, v)| Some((n.strip_prefix("http.header.")?, v))) {
+        for (name, value) in
+            spec.options.iter().filter_map(|(n, v)| Some((n.strip_prefix("http.header.")?, v)))
+        {
             options.text(&format!("http.header.{name}"));
-            let is_good =
-                reqwest::header::HeaderName::from_bytes(name.as_bytes()).is_ok() && reqwest::header::HeaderValue::from_str(value).is_ok();
+            let is_good = reqwest::header::HeaderName::from_bytes(name.as_bytes()).is_ok()
+                && reqwest::header::HeaderValue::from_str(value).is_ok();
             if !is_good {
-                return Err(invalid(&format!("http.header.{name}"), "...", "a name and a value that HTTP allows"));
+                return Err(invalid(
+                    &format!("http.header.{name}"),
+                    "...",
+                    "a name and a value that HTTP allows",
+                ));
             }
             headers.push((name.to_owned(), value.clone()));
         }
@@ -76,7 +90,12 @@ impl HttpSinkSpec {
     pub(crate) async fn unreachable_warning(&self) -> Option<String> {
         let url = reqwest::Url::parse(&self.url).ok()?;
         let address = format!("{}:{}", url.host_str()?, url.port_or_known_default()?);
-        let why = match clock::timeout(crate::discovery::PROBE_TIMEOUT, tokio::net::TcpStream::connect(address)).await {
+        let why = match clock::timeout(
+            crate::discovery::PROBE_TIMEOUT,
+            tokio::net::TcpStream::connect(address),
+        )
+        .await
+        {
             Some(connected) => connected.err()?.to_string(),
             None => "timed out".to_owned(),
         };
@@ -114,30 +133,54 @@ impl HttpWriter {
 
     async fn post(&self, id: String, body: Vec<u8>) -> Result<SinkWriteOutcome> {
         let seconds = clock::unix_millis() / 1000;
-        let mut request = self.client.post(&self.spec.url).header("content-type", "application/json");
+        let mut request =
+            self.client.post(&self.spec.url).header("content-type", "application/json");
         for (name, value) in &self.spec.headers {
             request = request.header(name, value);
         }
         if !self.spec.secrets.is_empty() {
             let signed = [format!("{id}.{seconds}.").as_bytes(), &body].concat();
-            let tag =
-                |secret: &Vec<u8>| eddyline_formats::to_base64(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), &signed).as_ref());
-            let tags: Vec<String> = self.spec.secrets.iter().map(|secret| format!("v1,{}", tag(secret))).collect();
+            let tag = |secret: &Vec<u8>| {
+                eddyline_formats::to_base64(
+                    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), &signed).as_ref(),
+                )
+            };
+            let tags: Vec<String> =
+                self.spec.secrets.iter().map(|secret| format!("v1,{}", tag(secret))).collect();
             request = request.header("webhook-signature", tags.join(" "));
         }
-        request = request.header("webhook-timestamp", seconds).header("idempotency-key", &id).header("webhook-id", id);
+        request = request
+            .header("webhook-timestamp", seconds)
+            .header("idempotency-key", &id)
+            .header("webhook-id", id);
         let url = redacted("url", &self.spec.url);
-        let failed = |why: String| Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("{url} takes no request: {why}"));
-        let answer = request.body(body).send().await.map_err(|e| failed(crate::http_client::root_cause(&e.without_url())))?;
+        let failed = |why: String| {
+            Error::new(
+                ErrorKind::Unavailable,
+                SqlState("08001"),
+                format!("{url} takes no request: {why}"),
+            )
+        };
+        let answer = request
+            .body(body)
+            .send()
+            .await
+            .map_err(|e| failed(crate::http_client::root_cause(&e.without_url())))?;
         let error = failed(format!("it answers {}", answer.status()));
-        let pause = answer.headers().get("retry-after").and_then(|value| retry_after(value.to_str().ok()?, clock::unix_millis()));
+        let pause = answer
+            .headers()
+            .get("retry-after")
+            .and_then(|value| retry_after(value.to_str().ok()?, clock::unix_millis()));
         match (answer.status().as_u16(), pause) {
             (200..300, _) => Ok(SinkWriteOutcome::All),
             (410, _) => Ok(SinkWriteOutcome::Stopped(error)),
             (_, Some(pause)) => Ok(SinkWriteOutcome::RetryAfter(pause.min(LONGEST_PAUSE), error)),
             (429 | 502 | 504, None) => Ok(SinkWriteOutcome::RetryAfter(OVERLOAD_PAUSE, error)),
             // These statuses concern the body. Others, such as 401 and 404, would affect every row.
-            (400 | 409 | 413 | 422, None) => Ok(SinkWriteOutcome::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, error.message()))),
+            (400 | 409 | 413 | 422, None) => Ok(SinkWriteOutcome::RejectedBatch(Error::user(
+                SqlState::DATA_EXCEPTION,
+                error.message(),
+            ))),
             (_, None) => Err(error),
         }
     }
@@ -145,8 +188,17 @@ impl HttpWriter {
 
 /// Parses `Retry-After`: seconds or an HTTP date.
 pub(crate) fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
-    let until = || chrono::DateTime::parse_from_rfc2822(value).ok().map(|date| date.timestamp_millis().max(0) as u64);
-    value.trim().parse().ok().map(Duration::from_secs).or_else(|| Some(Duration::from_millis(until()?.saturating_sub(now_ms))))
+    let until = || {
+        chrono::DateTime::parse_from_rfc2822(value)
+            .ok()
+            .map(|date| date.timestamp_millis().max(0) as u64)
+    };
+    value
+        .trim()
+        .parse()
+        .ok()
+        .map(Duration::from_secs)
+        .or_else(|| Some(Duration::from_millis(until()?.saturating_sub(now_ms))))
 }
 
 #[async_trait]
@@ -173,7 +225,11 @@ impl SinkWriter for HttpWriter {
             many => [b"[", many.join(&b","[..]).as_slice(), b"]"].concat(),
         };
         let name = self.sink.name_at(changes.end - 1);
-        let id = if self.spec.batch_size == 1 { format!("{name}-{first}") } else { format!("{name}-{first}-{}", changes.end) };
+        let id = if self.spec.batch_size == 1 {
+            format!("{name}-{first}")
+        } else {
+            format!("{name}-{first}-{}", changes.end)
+        };
         self.post(id, body).await
     }
 }
@@ -185,7 +241,10 @@ mod tests {
     #[test]
     fn retry_after_is_seconds_or_a_date() {
         assert_eq!(retry_after("6", 0), Some(Duration::from_secs(6)));
-        assert_eq!(retry_after("Thu, 01 Jan 1970 00:01:00 GMT", 15_000), Some(Duration::from_secs(45)));
+        assert_eq!(
+            retry_after("Thu, 01 Jan 1970 00:01:00 GMT", 15_000),
+            Some(Duration::from_secs(45))
+        );
         assert_eq!(retry_after("soon", 0), None);
     }
 }

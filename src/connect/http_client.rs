@@ -52,11 +52,26 @@ pub(crate) struct ServiceClient {
 }
 
 impl ServiceClient {
-    pub fn new(service: &str, url: &Url, certificates: &TlsCertificates, timeout: Duration) -> Result<Self> {
-        let tls = certificates.config(if url.scheme() == "https" { TlsMode::VerifyFull } else { TlsMode::Disabled })?;
-        let builder = reqwest::Client::builder().tls_backend_preconfigured(tls).redirect(reqwest::redirect::Policy::none());
+    pub fn new(
+        service: &str,
+        url: &Url,
+        certificates: &TlsCertificates,
+        timeout: Duration,
+    ) -> Result<Self> {
+        let tls = certificates.config(if url.scheme() == "https" {
+            TlsMode::VerifyFull
+        } else {
+            TlsMode::Disabled
+        })?;
+        let builder = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .redirect(reqwest::redirect::Policy::none());
         // Servers close idle connections after a few seconds.
-        let client = builder.timeout(timeout).connect_timeout(CONNECT_TIMEOUT).pool_idle_timeout(Duration::from_secs(2)).build();
+        let client = builder
+            .timeout(timeout)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .pool_idle_timeout(Duration::from_secs(2))
+            .build();
         Ok(ServiceClient {
             client: client.map_err(|e| Error::internal(format!("no HTTP client: {e}")))?,
             name: format!("{service} at {}", url.origin().ascii_serialization()),
@@ -69,7 +84,12 @@ impl ServiceClient {
     }
 
     /// A request below the URL. Path segments and parameters are escaped.
-    pub fn request(&self, method: Method, path: &[&str], parameters: &[(&str, &str)]) -> RequestBuilder {
+    pub fn request(
+        &self,
+        method: Method,
+        path: &[&str],
+        parameters: &[(&str, &str)],
+    ) -> RequestBuilder {
         let mut url = self.url.clone();
         if let (false, Ok(mut segments)) = (path.is_empty(), url.path_segments_mut()) {
             segments.pop_if_empty().extend(path);
@@ -89,10 +109,17 @@ impl ServiceClient {
             while let Some(piece) = response.chunk().await.map_err(failed)? {
                 body.extend_from_slice(&piece);
                 if body.len() > MAX_RESPONSE_BYTES {
-                    return Err(self.error(format_args!("the response is larger than {} MiB", MAX_RESPONSE_BYTES >> 20)));
+                    return Err(self.error(format_args!(
+                        "the response is larger than {} MiB",
+                        MAX_RESPONSE_BYTES >> 20
+                    )));
                 }
             }
-            Ok(ServiceResponse { status: response.status().as_u16(), headers: std::mem::take(response.headers_mut()), body })
+            Ok(ServiceResponse {
+                status: response.status().as_u16(),
+                headers: std::mem::take(response.headers_mut()),
+                body,
+            })
         })
     }
 }

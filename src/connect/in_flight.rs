@@ -13,7 +13,11 @@ impl<T: Send + 'static> InFlightRequest<T> {
     }
 
     /// Starts the request unless one is running.
-    pub(crate) fn start<F: Future<Output = T> + Send + 'static>(&mut self, name: &'static str, request: impl FnOnce() -> F) {
+    pub(crate) fn start<F: Future<Output = T> + Send + 'static>(
+        &mut self,
+        name: &'static str,
+        request: impl FnOnce() -> F,
+    ) {
         if self.0.is_none() {
             self.0 = Some(spawn::task(name, request()));
         }

@@ -55,8 +55,9 @@ mod webhook;
 
 pub use common::{OnError, freshness_target, needs_connection_check, throttled};
 pub use connectors::{
-    changed_immutable_option, check_connection, check_sink_connection, check_sink_connector, gives_rows_at_once, has_backlog,
-    has_same_offsets, is_paused, open, open_sink, replay_records, starts_at_subscription, validate, validate_sink,
+    changed_immutable_option, check_connection, check_sink_connection, check_sink_connector,
+    gives_rows_at_once, has_backlog, has_same_offsets, is_paused, open, open_sink, replay_records,
+    starts_at_subscription, validate, validate_sink,
 };
 pub use database::cdc;
 pub use deferred_open::open_when_allowed;
@@ -98,7 +99,10 @@ pub fn is_note(split: &str) -> bool {
 
 /// How far into its split an offset is, for comparison with other offsets of that split.
 pub fn offset_position(offset: &str) -> Option<u64> {
-    offset.parse().ok().or_else(|| file::offset::FileOffset::parse("", offset).ok().map(|offset| offset.at))
+    offset
+        .parse()
+        .ok()
+        .or_else(|| file::offset::FileOffset::parse("", offset).ok().map(|offset| offset.at))
 }
 
 /// What a node lends to its connectors.
@@ -149,7 +153,10 @@ pub struct ReaderStart {
 impl ReaderStart {
     /// Without defaults, and with access to all files: for tests and benchmarks.
     pub fn new(index: u32, count: u32, offsets: Offsets) -> Self {
-        let access = access::AccessPolicy { file_roots: vec!["/".into()], ..access::AccessPolicy::default() };
+        let access = access::AccessPolicy {
+            file_roots: vec!["/".into()],
+            ..access::AccessPolicy::default()
+        };
         ReaderStart { index, count, offsets, access, ..ReaderStart::default() }
     }
 }
@@ -245,7 +252,14 @@ fn is_split_of(split: &str, index: u32, count: u32) -> bool {
 }
 
 /// An error record about a file: `line` is that of the record's first byte, `payload` its bytes.
-fn decode_error(kind: &str, error: &Error, column: Option<String>, file: &str, line: Option<u64>, payload: Option<&[u8]>) -> ErrorRecord {
+fn decode_error(
+    kind: &str,
+    error: &Error,
+    column: Option<String>,
+    file: &str,
+    line: Option<u64>,
+    payload: Option<&[u8]>,
+) -> ErrorRecord {
     let position = match line {
         Some(line) => serde_json::json!({ "file": file, "line": line }),
         None => serde_json::json!({ "file": file }),
@@ -254,7 +268,13 @@ fn decode_error(kind: &str, error: &Error, column: Option<String>, file: &str, l
 }
 
 /// An error record for a source position.
-fn error_at(position: &serde_json::Value, kind: &str, error: &Error, column: Option<String>, payload: Option<&[u8]>) -> ErrorRecord {
+fn error_at(
+    position: &serde_json::Value,
+    kind: &str,
+    error: &Error,
+    column: Option<String>,
+    payload: Option<&[u8]>,
+) -> ErrorRecord {
     ErrorRecord {
         kind: kind.to_owned(),
         expression: column,

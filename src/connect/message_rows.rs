@@ -60,10 +60,18 @@ pub(crate) struct MessageColumns {
 
 impl MessageColumns {
     /// `lacks`: the words after INCLUDE for what this connector's messages do not have.
-    pub(crate) fn parse(spec: &ConnectorSpec, options: &mut OptionReader<'_>, lacks: &[&str]) -> Result<Self> {
+    pub(crate) fn parse(
+        spec: &ConnectorSpec,
+        options: &mut OptionReader<'_>,
+        lacks: &[&str],
+    ) -> Result<Self> {
         let mut include = Vec::new();
         let mut payload = None;
-        for (name, column) in spec.options.iter().filter_map(|(n, column)| Some((n.strip_prefix("include.")?, column))) {
+        for (name, column) in spec
+            .options
+            .iter()
+            .filter_map(|(n, column)| Some((n.strip_prefix("include.")?, column)))
+        {
             options.text(&format!("include.{name}"));
             if let Some(word) = lacks.iter().find(|word| name.starts_with(**word)) {
                 return Err(Error::unsupported(format!(
@@ -73,30 +81,47 @@ impl MessageColumns {
                 )));
             }
             let place = spec.columns.iter().position(|c| c.name == *column);
-            let place = place.ok_or_else(|| Error::internal(format!("column \"{column}\" of INCLUDE is not there")))?;
+            let place = place.ok_or_else(|| {
+                Error::internal(format!("column \"{column}\" of INCLUDE is not there"))
+            })?;
             let part = match name {
-                "payload" if spec.format == "plain" && matches!(spec.encode.as_str(), "json" | "") => {
+                "payload"
+                    if spec.format == "plain" && matches!(spec.encode.as_str(), "json" | "") =>
+                {
                     payload = Some(place);
                     continue;
                 }
-                "payload" => return Err(Error::unsupported("INCLUDE PAYLOAD needs FORMAT PLAIN ENCODE JSON")),
+                "payload" => {
+                    return Err(Error::unsupported(
+                        "INCLUDE PAYLOAD needs FORMAT PLAIN ENCODE JSON",
+                    ));
+                }
                 "key" => MessageMetadata::Key,
                 "topic" | "subject" => MessageMetadata::Topic,
                 "partition" => MessageMetadata::Partition,
                 "offset" => MessageMetadata::Offset,
                 "timestamp" => MessageMetadata::Timestamp,
-                other => MessageMetadata::Header(other.strip_prefix("header.").unwrap_or(other).to_owned()),
+                other => MessageMetadata::Header(
+                    other.strip_prefix("header.").unwrap_or(other).to_owned(),
+                ),
             };
             include.push((place, part));
         }
-        let format = MessageFormat::parse(spec, spec.columns.len().saturating_sub(include.len() + payload.iter().len()))?;
+        let format = MessageFormat::parse(
+            spec,
+            spec.columns.len().saturating_sub(include.len() + payload.iter().len()),
+        )?;
         Ok(MessageColumns { include, payload, format })
     }
 
     /// Fails for an invalid schema file, or a schema that Glue does not give.
     pub(crate) async fn check_schema(&self, spec: &ConnectorSpec) -> Result<()> {
         self.format.decoder(RowBatchBuilder::new(&spec.columns, &Default::default()))?;
-        if let Some(glue) = &self.format.schemas.glue { glue.latest().await.map(drop) } else { Ok(()) }
+        if let Some(glue) = &self.format.schemas.glue {
+            glue.latest().await.map(drop)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -118,14 +143,26 @@ pub(crate) struct MessageRows {
 }
 
 impl MessageRows {
-    pub(crate) fn new(source: &ConnectorSpec, columns: &MessageColumns, defaults: &ColumnDefaults) -> Result<Self> {
-        let included: Vec<usize> = columns.include.iter().map(|(column, _)| *column).chain(columns.payload).collect();
-        let decoder = columns.format.decoder(RowBatchBuilder::of_source(source, defaults, &included))?;
+    pub(crate) fn new(
+        source: &ConnectorSpec,
+        columns: &MessageColumns,
+        defaults: &ColumnDefaults,
+    ) -> Result<Self> {
+        let included: Vec<usize> =
+            columns.include.iter().map(|(column, _)| *column).chain(columns.payload).collect();
+        let decoder =
+            columns.format.decoder(RowBatchBuilder::of_source(source, defaults, &included))?;
         let (errors, schema_request, missing) = (Vec::new(), InFlightRequest::idle(), Vec::new());
-        let names = source.options.iter().filter(|(name, _)| ["topic", "topic.pattern", "stream"].contains(&name.as_str()));
+        let names = source
+            .options
+            .iter()
+            .filter(|(name, _)| ["topic", "topic.pattern", "stream"].contains(&name.as_str()));
         Ok(MessageRows {
             columns: columns.clone(),
-            origin: serde_json::Value::from_iter(names.map(|(name, value)| (name.as_str(), value.as_str()))).to_string(),
+            origin: serde_json::Value::from_iter(
+                names.map(|(name, value)| (name.as_str(), value.as_str())),
+            )
+            .to_string(),
             decoder,
             errors,
             is_ordered: false,
@@ -141,17 +178,34 @@ impl MessageRows {
         let [key, value] = message.key_and_value();
         let decoded = self.decoder.with_wire_format([key, value], |decoder, [key, value]| {
             let metadata = |row: &mut RowBuilder<'_>| {
-                self.columns.payload.iter().try_for_each(|column| row.set(*column, &document(value)))?;
-                self.columns.include.iter().try_for_each(|(column, part)| row.set(*column, &message.metadata(part)))
+                self.columns
+                    .payload
+                    .iter()
+                    .try_for_each(|column| row.set(*column, &document(value)))?;
+                self.columns
+                    .include
+                    .iter()
+                    .try_for_each(|(column, part)| row.set(*column, &message.metadata(part)))
             };
-            decoder.decode(&SourceMessage { key, value, metadata: Some(&metadata), is_ordered: self.is_ordered })
+            decoder.decode(&SourceMessage {
+                key,
+                value,
+                metadata: Some(&metadata),
+                is_ordered: self.is_ordered,
+            })
         });
         match decoded {
             Ok(true) => MessageOutcome::Last,
             Ok(false) => MessageOutcome::Done,
             Err(DecodeFailure::UnknownSchema(id)) => MessageOutcome::NeedsSchema(id),
             Err(DecodeFailure::Rejected((error, column))) => {
-                self.errors.push(error_at(&message.position(), "decode", &error, column, value.or(key)));
+                self.errors.push(error_at(
+                    &message.position(),
+                    "decode",
+                    &error,
+                    column,
+                    value.or(key),
+                ));
                 MessageOutcome::Done
             }
         }
@@ -198,7 +252,9 @@ impl MessageRows {
 fn document(value: Option<&[u8]>) -> Datum<'_> {
     match value {
         // A registry's framing and a byte order mark are not part of the document.
-        Some([0, _, _, _, _, document @ ..] | [0xef, 0xbb, 0xbf, document @ ..] | document) => Datum::Text(document.into()),
+        Some([0, _, _, _, _, document @ ..] | [0xef, 0xbb, 0xbf, document @ ..] | document) => {
+            Datum::Text(document.into())
+        }
         None => Datum::Null,
     }
 }
@@ -208,5 +264,7 @@ pub(crate) fn bytes_datum(bytes: Option<&[u8]>) -> Datum<'_> {
 }
 
 pub(crate) fn time_datum(millis: Option<i64>) -> Datum<'static> {
-    millis.filter(|time| *time >= 0).map_or(Datum::Null, |time| Datum::Timestamp(time, TickUnit::Millis, true))
+    millis
+        .filter(|time| *time >= 0)
+        .map_or(Datum::Null, |time| Datum::Timestamp(time, TickUnit::Millis, true))
 }

@@ -20,8 +20,11 @@ pub(crate) struct OptionReader<'a> {
 /// An error about an option's value, without the credentials in it.
 pub(crate) fn invalid(name: &str, value: &str, wanted: &str) -> Error {
     let value = redacted(name, value);
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for option \"{name}\": \"{value}\""))
-        .with_hint(format!("Use {wanted}."))
+    Error::user(
+        SqlState::INVALID_PARAMETER_VALUE,
+        format!("invalid value for option \"{name}\": \"{value}\""),
+    )
+    .with_hint(format!("Use {wanted}."))
 }
 
 /// An error about options that do not fit together, or do not fit the target.
@@ -36,8 +39,12 @@ pub(crate) fn percent_decoded(text: &str) -> String {
 
 /// A URL with a host and one of some schemes.
 pub(crate) fn url(name: &str, text: &str, schemes: &[&str]) -> Result<reqwest::Url> {
-    let url = reqwest::Url::parse(text.trim()).ok().filter(|url| schemes.contains(&url.scheme()) && url.has_host());
-    url.ok_or_else(|| invalid(name, text, &format!("a URL that starts with {}://", schemes.join(":// or "))))
+    let url = reqwest::Url::parse(text.trim())
+        .ok()
+        .filter(|url| schemes.contains(&url.scheme()) && url.has_host());
+    url.ok_or_else(|| {
+        invalid(name, text, &format!("a URL that starts with {}://", schemes.join(":// or ")))
+    })
 }
 
 /// The items of a list of URLs. A comma inside a password separates nothing.
@@ -67,13 +74,17 @@ impl<'a> OptionReader<'a> {
 
     pub(crate) fn required(&mut self, name: &str, wanted: &str) -> Result<&'a str> {
         self.text(name).ok_or_else(|| {
-            let mut given = self.values.keys().map(String::as_str).filter(|given| find(given).is_none());
+            let mut given =
+                self.values.keys().map(String::as_str).filter(|given| find(given).is_none());
             let similar = eddyline_formats::MissingColumns::similar_field(name, given.clone());
-            let hint = match similar.or_else(|| given.find(|given| name.ends_with(&format!(".{}", given.trim_end_matches('s'))))) {
+            let hint = match similar.or_else(|| {
+                given.find(|given| name.ends_with(&format!(".{}", given.trim_end_matches('s'))))
+            }) {
                 Some(given) => format!("Write \"{name}\" instead of \"{given}\"."),
                 None => format!("Give {wanted}."),
             };
-            Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("option \"{name}\" is missing")).with_hint(hint)
+            Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("option \"{name}\" is missing"))
+                .with_hint(hint)
         })
     }
 
@@ -106,36 +117,62 @@ impl<'a> OptionReader<'a> {
     pub(crate) fn flag(&mut self, name: &str, default: bool) -> Result<bool> {
         match self.text(name) {
             None => Ok(default),
-            Some(text) => eddyline_types::value_parse::parse_bool(text).map_err(|_| invalid(name, text, "true or false")),
+            Some(text) => eddyline_types::value_parse::parse_bool(text)
+                .map_err(|_| invalid(name, text, "true or false")),
         }
     }
 
     /// One of `choices`, if the option is set.
-    pub(crate) fn choice<T: Copy>(&mut self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>> {
+    pub(crate) fn choice<T: Copy>(
+        &mut self,
+        name: &str,
+        choices: &[(&str, T)],
+    ) -> Result<Option<T>> {
         let Some(text) = self.text(name) else { return Ok(None) };
-        let found = choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| Some(*value));
-        found.ok_or_else(|| invalid(name, text, &choices.iter().map(|(word, _)| format!("'{word}'")).collect::<Vec<_>>().join(", ")))
+        let found = choices
+            .iter()
+            .find(|(word, _)| word.eq_ignore_ascii_case(text))
+            .map(|(_, value)| Some(*value));
+        found.ok_or_else(|| {
+            invalid(
+                name,
+                text,
+                &choices.iter().map(|(word, _)| format!("'{word}'")).collect::<Vec<_>>().join(", "),
+            )
+        })
     }
 
     /// A length of time such as `10s`, `2h 37min`, `1 day`.
     pub(crate) fn duration(&mut self, name: &str, default: Duration) -> Result<Duration> {
         match self.text(name) {
             None => Ok(default),
-            Some(text) => duration(text).ok_or_else(|| invalid(name, text, "a duration such as '500ms', '10s', '2h 37min' or '1 day'")),
+            Some(text) => duration(text).ok_or_else(|| {
+                invalid(name, text, "a duration such as '500ms', '10s', '2h 37min' or '1 day'")
+            }),
         }
     }
 
     /// A timeout, of at most a day.
     pub(crate) fn timeout(&mut self, name: &str, default_seconds: u64) -> Result<Duration> {
-        let timeout =
-            Some(self.duration(name, Duration::from_secs(default_seconds))?).filter(|time| (1..=86_400).contains(&time.as_secs()));
-        timeout.ok_or_else(|| invalid(name, self.text(name).unwrap_or_default(), "between '1s' and '1 day'"))
+        let timeout = Some(self.duration(name, Duration::from_secs(default_seconds))?)
+            .filter(|time| (1..=86_400).contains(&time.as_secs()));
+        timeout.ok_or_else(|| {
+            invalid(name, self.text(name).unwrap_or_default(), "between '1s' and '1 day'")
+        })
     }
 
     /// The position of the column that an option names.
-    pub(crate) fn column(&mut self, name: &str, spec: &eddyline_protocol::ConnectorSpec) -> Result<Option<usize>> {
+    pub(crate) fn column(
+        &mut self,
+        name: &str,
+        spec: &eddyline_protocol::ConnectorSpec,
+    ) -> Result<Option<usize>> {
         let position = |given: &str| spec.columns.iter().position(|column| column.name == given);
-        self.text(name).map(|given| position(given).ok_or_else(|| invalid(name, given, "a column of the sink"))).transpose()
+        self.text(name)
+            .map(|given| {
+                position(given).ok_or_else(|| invalid(name, given, "a column of the sink"))
+            })
+            .transpose()
     }
 
     /// A single character.
@@ -161,10 +198,21 @@ impl<'a> OptionReader<'a> {
         match first {
             None => Ok(()),
             Some(name) => {
-                let is_shown = |name: &&str| *name != "connector" && !eddyline_protocol::connector::TABLE_OPTIONS.contains(name);
-                let known: Vec<&str> = self.known.iter().map(String::as_str).filter(is_shown).collect();
-                let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("unknown option \"{name}\" of {of}"));
-                Err(if known.is_empty() { error } else { error.with_hint(format!("Known options: {}.", known.join(", "))) })
+                let is_shown = |name: &&str| {
+                    *name != "connector"
+                        && !eddyline_protocol::connector::TABLE_OPTIONS.contains(name)
+                };
+                let known: Vec<&str> =
+                    self.known.iter().map(String::as_str).filter(is_shown).collect();
+                let error = Error::user(
+                    SqlState::INVALID_PARAMETER_VALUE,
+                    format!("unknown option \"{name}\" of {of}"),
+                );
+                Err(if known.is_empty() {
+                    error
+                } else {
+                    error.with_hint(format!("Known options: {}.", known.join(", ")))
+                })
             }
         }
     }
@@ -217,7 +265,10 @@ mod tests {
 
     #[test]
     fn unknown_options_are_named() {
-        let values = BTreeMap::from([("connector".to_owned(), "file".to_owned()), ("pth".to_owned(), "x".to_owned())]);
+        let values = BTreeMap::from([
+            ("connector".to_owned(), "file".to_owned()),
+            ("pth".to_owned(), "x".to_owned()),
+        ]);
         let mut options = OptionReader::new(&values);
         assert_eq!(options.text("path"), None);
         let error = options.finish("connector \"file\"").unwrap_err();

@@ -33,18 +33,20 @@ pub fn remove(name: &str) {
 /// Name and number of splits.
 fn settings(spec: &ConnectorSpec) -> Result<(String, u64)> {
     let mut options = OptionReader::new(&spec.options);
-    let name = options.required("preload.name", "the name that the chunks were put under")?.to_owned();
+    let name =
+        options.required("preload.name", "the name that the chunks were put under")?.to_owned();
     let splits = options.splits("preload.split.num")?;
     options.finish("connector \"preload\"")?;
     Ok((name, splits))
 }
 
 fn find(name: &str) -> Result<Arc<Vec<RecordBatch>>> {
-    registry()
-        .lock()
-        .get(name)
-        .cloned()
-        .ok_or_else(|| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("no chunks are preloaded under the name \"{name}\"")))
+    registry().lock().get(name).cloned().ok_or_else(|| {
+        Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("no chunks are preloaded under the name \"{name}\""),
+        )
+    })
 }
 
 /// Checks options and that the chunks have the source's columns.
@@ -58,10 +60,17 @@ fn positions(spec: &ConnectorSpec, chunks: &[RecordBatch]) -> Result<Vec<usize>>
     let Some(chunk) = chunks.first() else { return Ok(vec![]) };
     let schema = chunk.schema();
     let position = |c: &eddyline_protocol::ColumnDef| {
-        schema.fields().iter().position(|f| *f.name() == c.name && *f.data_type() == c.data_type).ok_or_else(|| {
-            let message = format!("the chunks in memory have no column \"{}\" of type {}", c.name, c.data_type);
-            Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
-        })
+        schema
+            .fields()
+            .iter()
+            .position(|f| *f.name() == c.name && *f.data_type() == c.data_type)
+            .ok_or_else(|| {
+                let message = format!(
+                    "the chunks in memory have no column \"{}\" of type {}",
+                    c.name, c.data_type
+                );
+                Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
+            })
     };
     spec.columns.iter().map(position).collect()
 }
@@ -77,16 +86,32 @@ pub(crate) struct PreloadReader {
 }
 
 impl PreloadReader {
-    pub(crate) fn new(spec: &ConnectorSpec, index: u32, count: u32, offsets: &Offsets) -> Result<Self> {
+    pub(crate) fn new(
+        spec: &ConnectorSpec,
+        index: u32,
+        count: u32,
+        offsets: &Offsets,
+    ) -> Result<Self> {
         let (name, split_count) = settings(spec)?;
         let chunks = find(&name)?;
         let positions = positions(spec, &chunks)?;
         let mut splits = vec![];
         for split in (0..split_count).filter(|s| is_split_of(&s.to_string(), index, count)) {
             let given = offsets.get(&split.to_string()).map_or(Ok(0), |text| text.parse());
-            splits.push((split, given.map_err(|e| Error::corruption(format!("the offset of split {split} cannot be read: {e}")))?));
+            splits.push((
+                split,
+                given.map_err(|e| {
+                    Error::corruption(format!("the offset of split {split} cannot be read: {e}"))
+                })?,
+            ));
         }
-        Ok(PreloadReader { chunks, schema: schema_of(&spec.columns), positions, count: split_count, splits })
+        Ok(PreloadReader {
+            chunks,
+            schema: schema_of(&spec.columns),
+            positions,
+            count: split_count,
+            splits,
+        })
     }
 }
 
@@ -94,15 +119,27 @@ impl PreloadReader {
 impl SourceReader for PreloadReader {
     /// Ignores `max_rows`: the cost of slicing would be attributed to the engine.
     async fn next(&mut self, _max_rows: usize) -> Result<Option<SourceBatch>> {
-        let left = |(split, given): &(u64, u64)| ((split + given * self.count) as usize) < self.chunks.len();
-        let Some(at) = (0..self.splits.len()).filter(|&i| left(&self.splits[i])).min_by_key(|&i| self.splits[i].1) else { return Ok(None) };
+        let left = |(split, given): &(u64, u64)| {
+            ((split + given * self.count) as usize) < self.chunks.len()
+        };
+        let Some(at) = (0..self.splits.len())
+            .filter(|&i| left(&self.splits[i]))
+            .min_by_key(|&i| self.splits[i].1)
+        else {
+            return Ok(None);
+        };
         let (split, given) = &mut self.splits[at];
         let chunk = &self.chunks[(*split + *given * self.count) as usize];
         let columns = self.positions.iter().map(|&p| chunk.column(p).clone()).collect();
         let rows = RecordBatch::try_new(self.schema.clone(), columns)?;
         *given += 1;
-        let batch = SourceBatch::new(rows, vec![], Offsets::from([(split.to_string(), given.to_string())]));
-        Ok(Some(batch.with_backlog(self.splits.iter().filter(|split| left(split)).map(|(split, _)| split))))
+        let batch =
+            SourceBatch::new(rows, vec![], Offsets::from([(split.to_string(), given.to_string())]));
+        Ok(Some(
+            batch.with_backlog(
+                self.splits.iter().filter(|split| left(split)).map(|(split, _)| split),
+            ),
+        ))
     }
 }
 
@@ -114,7 +151,11 @@ mod tests {
     #[tokio::test]
     async fn chunks_come_back_by_split_and_offset() {
         put("preload-test", chunks(NexmarkEventKind::Person, 1000, 4).unwrap());
-        let options = [("connector", "preload"), ("preload.name", "preload-test"), ("preload.split.num", "2")];
+        let options = [
+            ("connector", "preload"),
+            ("preload.name", "preload-test"),
+            ("preload.split.num", "2"),
+        ];
         let spec = ConnectorSpec {
             connector: "preload".into(),
             options: options.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect(),
@@ -124,10 +165,12 @@ mod tests {
         crate::validate(&spec).unwrap();
         let mut rows = 0;
         for index in 0..2 {
-            let mut reader = crate::open(&spec, crate::ReaderStart::new(index, 2, Offsets::new())).unwrap();
+            let mut reader =
+                crate::open(&spec, crate::ReaderStart::new(index, 2, Offsets::new())).unwrap();
             let first = reader.next(1).await.unwrap().unwrap();
             rows += first.rows.num_rows();
-            let mut reader = crate::open(&spec, crate::ReaderStart::new(index, 2, first.offsets)).unwrap();
+            let mut reader =
+                crate::open(&spec, crate::ReaderStart::new(index, 2, first.offsets)).unwrap();
             while let Some(batch) = reader.next(1).await.unwrap() {
                 rows += batch.rows.num_rows();
             }

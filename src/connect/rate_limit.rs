@@ -58,7 +58,8 @@ impl SharedPace {
     pub(crate) fn add_rate(&self, per_second: f64) {
         if per_second != 0.0 {
             let mut limiter = self.limiter.lock();
-            let before = limiter.as_ref().and_then(|limiter| limiter.meter.per_second).unwrap_or(0.0);
+            let before =
+                limiter.as_ref().and_then(|limiter| limiter.meter.per_second).unwrap_or(0.0);
             *limiter = Some(RowRateLimiter::new(Some(before + per_second)));
         }
     }
@@ -67,7 +68,12 @@ impl SharedPace {
     pub(crate) async fn due(&self, max_rows: usize) -> usize {
         let _place = self.queue.lock().await;
         loop {
-            let due = |limiter: &mut RowRateLimiter| limiter.meter.due(limiter.start.elapsed(), max_rows).map_err(|at| limiter.start + at);
+            let due = |limiter: &mut RowRateLimiter| {
+                limiter
+                    .meter
+                    .due(limiter.start.elapsed(), max_rows)
+                    .map_err(|at| limiter.start + at)
+            };
             let due = self.limiter.lock().as_mut().map_or(Ok(max_rows), due);
             match due {
                 Ok(rows) => return rows,
@@ -108,7 +114,9 @@ impl RateMeter {
         if due >= group {
             return Ok((due as usize).min(max_rows));
         }
-        Err(Duration::try_from_secs_f64(self.given as f64 / rate).unwrap_or(Duration::from_secs(86_400)).max(elapsed))
+        Err(Duration::try_from_secs_f64(self.given as f64 / rate)
+            .unwrap_or(Duration::from_secs(86_400))
+            .max(elapsed))
     }
 }
 

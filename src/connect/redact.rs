@@ -20,7 +20,10 @@ const MIN_REDACTED_BYTES: usize = 6;
 /// The forms in which another system may repeat a credential: as given, percent-decoded, or without a scheme such as `Bearer`.
 fn credential_forms(credential: &str) -> Vec<String> {
     let decoded = crate::options::percent_decoded(credential);
-    let mut forms = vec![credential.trim().to_owned(), credential.split_whitespace().last().unwrap_or_default().to_owned()];
+    let mut forms = vec![
+        credential.trim().to_owned(),
+        credential.split_whitespace().last().unwrap_or_default().to_owned(),
+    ];
     forms.extend(credentials("url", &decoded).into_iter().map(|range| decoded[range].to_owned()));
     forms.push(decoded);
     forms.retain(|form| form.len() >= MIN_REDACTED_BYTES);
@@ -40,15 +43,24 @@ impl Redactor {
         let given = declared.options.values().zip(&revealed.options);
         let mut secrets = Vec::new();
         let mut inline = Vec::new();
-        for (declared, (name, value)) in given.chain(declared.encode_options.values().zip(&revealed.encode_options)) {
+        for (declared, (name, value)) in
+            given.chain(declared.encode_options.values().zip(&revealed.encode_options))
+        {
             if secret_name(declared).is_some() {
                 // Connectors strip the trailing slash of a URL, and show it without its password.
-                let forms = [value.as_str(), &redacted(name, value)].map(|form| form.trim().trim_end_matches('/').to_owned());
+                let forms = [value.as_str(), &redacted(name, value)]
+                    .map(|form| form.trim().trim_end_matches('/').to_owned());
                 secrets.extend(forms.into_iter().filter(|form| !form.is_empty()));
             }
-            inline.extend(credentials(name, value).into_iter().flat_map(|range| credential_forms(&value[range])));
+            inline.extend(
+                credentials(name, value)
+                    .into_iter()
+                    .flat_map(|range| credential_forms(&value[range])),
+            );
         }
-        let mut redactor = Redactor { values: secrets.into_iter().map(|value| (Reverse(value.len()), value)).collect() };
+        let mut redactor = Redactor {
+            values: secrets.into_iter().map(|value| (Reverse(value.len()), value)).collect(),
+        };
         // Inline values are registered only when a connector opens; those of rejected statements would grow without bound.
         redactor.keep_out_of_logs();
         redactor.values.extend(inline.into_iter().map(|value| (Reverse(value.len()), value)));
@@ -56,7 +68,11 @@ impl Redactor {
     }
 
     fn keep_out_of_logs(&self) {
-        IN_USE.lock().unwrap_or_else(PoisonError::into_inner).values.extend(self.values.iter().cloned());
+        IN_USE
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .values
+            .extend(self.values.iter().cloned());
     }
 
     /// A message without the credentials.
@@ -131,10 +147,12 @@ impl SinkWriter for Redacted<Box<dyn SinkWriter>> {
         let mut written = self.redactor.result(self.inner.write(changes).await)?;
         match &mut written {
             SinkWriteOutcome::All | SinkWriteOutcome::Prefix(_) => {}
-            SinkWriteOutcome::RejectedRows(rows) => rows.iter_mut().for_each(|(_, error)| *error = self.redactor.error(error)),
-            SinkWriteOutcome::RejectedBatch(error) | SinkWriteOutcome::RetryAfter(_, error) | SinkWriteOutcome::Stopped(error) => {
-                *error = self.redactor.error(error)
+            SinkWriteOutcome::RejectedRows(rows) => {
+                rows.iter_mut().for_each(|(_, error)| *error = self.redactor.error(error))
             }
+            SinkWriteOutcome::RejectedBatch(error)
+            | SinkWriteOutcome::RetryAfter(_, error)
+            | SinkWriteOutcome::Stopped(error) => *error = self.redactor.error(error),
         }
         Ok(written)
     }

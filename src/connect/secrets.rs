@@ -43,11 +43,15 @@ impl SecretVault {
 
     /// Uses the given key.
     pub fn of_key(key: &[u8]) -> Result<Self> {
-        let sealing =
-            UnboundKey::new(&AES_256_GCM, key).map_err(|_| Error::corruption("the encryption key for secrets must be 32 bytes long"))?;
+        let sealing = UnboundKey::new(&AES_256_GCM, key).map_err(|_| {
+            Error::corruption("the encryption key for secrets must be 32 bytes long")
+        })?;
         // Each purpose has a key of its own.
         let signing = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), b"signing");
-        Ok(SecretVault { key: LessSafeKey::new(sealing), signing: hmac::Key::new(hmac::HMAC_SHA256, signing.as_ref()) })
+        Ok(SecretVault {
+            key: LessSafeKey::new(sealing),
+            signing: hmac::Key::new(hmac::HMAC_SHA256, signing.as_ref()),
+        })
     }
 
     /// Uses the key in a file, which is created if missing.
@@ -57,12 +61,21 @@ impl SecretVault {
 
     /// Reads a key file, creating it if missing.
     pub fn key_of(path: &Path) -> Result<Vec<u8>> {
-        let io =
-            |e: std::io::Error| Error::user(SqlState::IO_ERROR, format!("could not access the secrets key file {}: {e}", path.display()));
+        let io = |e: std::io::Error| {
+            Error::user(
+                SqlState::IO_ERROR,
+                format!("could not access the secrets key file {}: {e}", path.display()),
+            )
+        };
         match std::fs::read(path) {
             Err(e) if e.kind() == ErrorKind::NotFound => {
                 let key = Self::new_key()?;
-                let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(io)?;
+                let mut file = std::fs::OpenOptions::new()
+                    .write(true)
+                    .create_new(true)
+                    .mode(0o600)
+                    .open(path)
+                    .map_err(io)?;
                 file.write_all(&key).and_then(|()| file.sync_all()).map_err(io)?;
                 Ok(key)
             }
@@ -80,7 +93,11 @@ impl SecretVault {
         let mut nonce = [0; NONCE_LEN];
         random(&mut nonce)?;
         let mut sealed = value.as_bytes().to_vec();
-        let done = self.key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed);
+        let done = self.key.seal_in_place_append_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::empty(),
+            &mut sealed,
+        );
         done.map_err(|_| failed("encrypting a secret"))?;
         Ok([nonce.as_slice(), &sealed].concat())
     }
@@ -93,19 +110,29 @@ impl SecretVault {
     fn unseal(&self, sealed: &[u8]) -> Option<String> {
         let (nonce, rest) = sealed.split_first_chunk::<NONCE_LEN>()?;
         let mut rest = rest.to_vec();
-        let value = self.key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut rest).ok()?;
+        let value = self
+            .key
+            .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut rest)
+            .ok()?;
         String::from_utf8(value.to_vec()).ok()
     }
 
     /// A connector's options with their secrets decrypted. Use the result only to connect.
-    pub fn reveal(&self, spec: &ConnectorSpec, secrets: &BTreeMap<String, SecretDef>) -> Result<ConnectorSpec> {
+    pub fn reveal(
+        &self,
+        spec: &ConnectorSpec,
+        secrets: &BTreeMap<String, SecretDef>,
+    ) -> Result<ConnectorSpec> {
         let mut spec = spec.clone();
         for value in spec.options.values_mut().chain(spec.encode_options.values_mut()) {
             let Some(name) = secret_name(value) else { continue };
-            let secret = secrets.get(name).ok_or_else(|| Error::user(SqlState("42704"), format!("secret \"{name}\" does not exist")))?;
+            let secret = secrets.get(name).ok_or_else(|| {
+                Error::user(SqlState("42704"), format!("secret \"{name}\" does not exist"))
+            })?;
             let open = self.unseal(&secret.sealed);
             *value = open.ok_or_else(|| {
-                Error::corruption(format!("secret \"{name}\" was encrypted with another key")).with_hint("Set it again with ALTER SECRET.")
+                Error::corruption(format!("secret \"{name}\" was encrypted with another key"))
+                    .with_hint("Set it again with ALTER SECRET.")
             })?;
         }
         Ok(spec)
@@ -123,15 +150,26 @@ mod tests {
         let path = dir.path().join("secret.key");
         let vault = SecretVault::open(&path).unwrap();
         let sealed = vault.seal("it's 1 secret").unwrap();
-        assert!(sealed != vault.seal("it's 1 secret").unwrap() && !sealed.windows(6).any(|w| w == b"secret"));
-        let secrets = BTreeMap::from([("s".to_owned(), SecretDef { sealed, owner: "root".into() })]);
-        let options = [("a", secret_reference("s")), ("b", "plain".to_owned())].map(|(n, v)| (n.to_owned(), v));
+        assert!(
+            sealed != vault.seal("it's 1 secret").unwrap()
+                && !sealed.windows(6).any(|w| w == b"secret")
+        );
+        let secrets =
+            BTreeMap::from([("s".to_owned(), SecretDef { sealed, owner: "root".into() })]);
+        let options = [("a", secret_reference("s")), ("b", "plain".to_owned())]
+            .map(|(n, v)| (n.to_owned(), v));
         let spec = ConnectorSpec { options: options.into(), ..ConnectorSpec::default() };
         let open = SecretVault::open(&path).unwrap().reveal(&spec, &secrets).unwrap();
         assert_eq!(open.options.into_values().collect::<Vec<_>>(), ["it's 1 secret", "plain"]);
         let error = SecretVault::temporary().unwrap().reveal(&spec, &secrets).unwrap_err();
         assert!(error.to_string().contains("another key"), "{error}");
-        assert!(vault.reveal(&spec, &BTreeMap::new()).unwrap_err().to_string().contains("does not exist"));
+        assert!(
+            vault
+                .reveal(&spec, &BTreeMap::new())
+                .unwrap_err()
+                .to_string()
+                .contains("does not exist")
+        );
         std::fs::write(&path, b"short").unwrap();
         assert!(SecretVault::open(&path).is_err());
     }

@@ -33,7 +33,8 @@ impl BoundedReader for PausedReader {
 }
 
 /// Opens readers at offsets.
-pub(crate) type OpenReaderFn = Arc<dyn Fn(&Offsets) -> Result<Box<dyn BoundedReader>> + Send + Sync>;
+pub(crate) type OpenReaderFn =
+    Arc<dyn Fn(&Offsets) -> Result<Box<dyn BoundedReader>> + Send + Sync>;
 
 /// A node of the chain.
 struct BatchLink {
@@ -70,8 +71,18 @@ struct BatchChain {
 
 impl BatchChain {
     fn new(reader: Box<dyn BoundedReader>, offsets: Offsets) -> Arc<Self> {
-        let first = Arc::new(BatchLink { batch: None, offsets, bytes: 0, read_ms: 0, next: OnceLock::new() });
-        Arc::new(BatchChain { reader: tokio::sync::Mutex::new(Some(reader)), last: Mutex::new(first), cursors: Mutex::default() })
+        let first = Arc::new(BatchLink {
+            batch: None,
+            offsets,
+            bytes: 0,
+            read_ms: 0,
+            next: OnceLock::new(),
+        });
+        Arc::new(BatchChain {
+            reader: tokio::sync::Mutex::new(Some(reader)),
+            last: Mutex::new(first),
+            cursors: Mutex::default(),
+        })
     }
 
     fn join(&self, at: Arc<BatchLink>) -> ChainCursor {
@@ -87,8 +98,13 @@ impl BatchChain {
         let mut offsets = last.offsets.clone();
         offsets.extend(batch.offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
         let bytes = last.bytes + batch.rows.get_array_memory_size() + LINK_BYTES;
-        let link =
-            Arc::new(BatchLink { batch: Some(batch), offsets, bytes, read_ms: eddyline_env::clock::unix_millis(), next: OnceLock::new() });
+        let link = Arc::new(BatchLink {
+            batch: Some(batch),
+            offsets,
+            bytes,
+            read_ms: eddyline_env::clock::unix_millis(),
+            next: OnceLock::new(),
+        });
         // Only the holder of the reader lock appends, so the last link has no successor.
         let _ = last.next.set(link.clone());
         *last = link.clone();
@@ -107,7 +123,8 @@ impl BatchChain {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct ChainKey(String, u32, u32);
 
-static CHAINS: LazyLock<Mutex<BTreeMap<ChainKey, Weak<BatchChain>>>> = LazyLock::new(Mutex::default);
+static CHAINS: LazyLock<Mutex<BTreeMap<ChainKey, Weak<BatchChain>>>> =
+    LazyLock::new(Mutex::default);
 
 /// One consumer (member) of a shared source.
 pub(crate) struct SharedReader {
@@ -143,7 +160,13 @@ fn distance(from: &Offsets, to: &Offsets) -> Option<u64> {
 
 impl SharedReader {
     /// A member at these offsets.
-    pub(crate) fn new(spec: &ConnectorSpec, index: u32, count: u32, offsets: Offsets, open: OpenReaderFn) -> Result<Self> {
+    pub(crate) fn new(
+        spec: &ConnectorSpec,
+        index: u32,
+        count: u32,
+        offsets: Offsets,
+        open: OpenReaderFn,
+    ) -> Result<Self> {
         let key = ChainKey(format!("{spec:?}"), index, count);
         let mode = Self::find(&key, &offsets, &open)?;
         Ok(SharedReader { key, open, offsets, mode, is_caught_up: false })
@@ -156,7 +179,9 @@ impl SharedReader {
         if let Some(chain) = chains.get(key).and_then(Weak::upgrade) {
             let last = chain.last.lock().clone();
             // Without offsets the start position is still unknown.
-            if positions(&last.offsets).eq(positions(offsets)) && (last.batch.is_some() || !offsets.is_empty()) {
+            if positions(&last.offsets).eq(positions(offsets))
+                && (last.batch.is_some() || !offsets.is_empty())
+            {
                 let cursor = chain.join(last);
                 return Ok(SharingMode::Shared(chain, cursor));
             }
@@ -171,7 +196,8 @@ impl SharedReader {
 
     fn take(&mut self, batch: &SourceBatch) {
         self.is_caught_up = batch.is_caught_up;
-        self.offsets.extend(batch.offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
+        self.offsets
+            .extend(batch.offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
     }
 
     /// Picks a link shortly ahead of a private reader.
@@ -180,7 +206,10 @@ impl SharedReader {
         let mut chains = CHAINS.lock();
         let Some(chain) = chains.get(&self.key).and_then(Weak::upgrade) else {
             // The chain's last member has left, so this reader begins the next one.
-            let chain = BatchChain::new(std::mem::replace(reader, Box::new(PausedReader)), self.offsets.clone());
+            let chain = BatchChain::new(
+                std::mem::replace(reader, Box::new(PausedReader)),
+                self.offsets.clone(),
+            );
             chains.insert(self.key.clone(), Arc::downgrade(&chain));
             let cursor = chain.join(chain.last.lock().clone());
             self.mode = SharingMode::Shared(chain, cursor);
@@ -226,17 +255,23 @@ impl SourceReader for SharedReader {
                     };
                     if let Some(next) = at.next.get() {
                         *cursor.lock() = Some(next.clone());
-                        let mut batch = next.batch.clone().ok_or_else(|| Error::internal("a link of a source's chain is empty"))?;
+                        let mut batch = next.batch.clone().ok_or_else(|| {
+                            Error::internal("a link of a source's chain is empty")
+                        })?;
                         // A slow member lags within the chain.
-                        batch.unread_since_ms = batch.unread_since_ms.or(next.next.get().map(|later| later.read_ms));
+                        batch.unread_since_ms =
+                            batch.unread_since_ms.or(next.next.get().map(|later| later.read_ms));
                         self.take(&batch);
                         return Ok(Some(batch));
                     }
                     // A member that has joined an idle chain has not seen its last report.
-                    if let Some(last) = at.batch.as_ref().filter(|last| last.is_caught_up && !self.is_caught_up) {
+                    if let Some(last) =
+                        at.batch.as_ref().filter(|last| last.is_caught_up && !self.is_caught_up)
+                    {
                         self.is_caught_up = true;
                         let progress = ReadProgress { runs: Vec::new(), ..last.progress.clone() };
-                        let nothing = SourceBatch::new(last.rows.slice(0, 0), Vec::new(), Offsets::new());
+                        let nothing =
+                            SourceBatch::new(last.rows.slice(0, 0), Vec::new(), Offsets::new());
                         return Ok(Some(SourceBatch {
                             is_caught_up: true,
                             share: last.share,
@@ -296,16 +331,25 @@ mod tests {
     impl SourceReader for Numbers {
         async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
             tokio::task::yield_now().await;
-            let split = usize::from(self.at[0].min(self.bound[0]) > self.at[1].min(self.bound[1]) || self.at[0] >= self.bound[0]);
+            let split = usize::from(
+                self.at[0].min(self.bound[0]) > self.at[1].min(self.bound[1])
+                    || self.at[0] >= self.bound[0],
+            );
             let end = (self.at[split] + max_rows as u64 % 37 + 1).min(self.bound[split]);
             if end == self.at[split] {
                 return std::future::pending().await;
             }
-            let rows = Int64Array::from_iter_values((self.at[split]..end).map(|n| (2 * n) as i64 + split as i64));
+            let rows = Int64Array::from_iter_values(
+                (self.at[split]..end).map(|n| (2 * n) as i64 + split as i64),
+            );
             self.read.fetch_add(rows.len(), Ordering::Relaxed);
             self.at[split] = end;
             let rows = RecordBatch::try_from_iter([("n", Arc::new(rows) as _)])?;
-            Ok(Some(SourceBatch::new(rows, vec![], Offsets::from([(split.to_string(), end.to_string())]))))
+            Ok(Some(SourceBatch::new(
+                rows,
+                vec![],
+                Offsets::from([(split.to_string(), end.to_string())]),
+            )))
         }
     }
 
@@ -322,7 +366,9 @@ mod tests {
         let open: OpenReaderFn = {
             let read = read.clone();
             Arc::new(move |offsets| {
-                let at = [0, 1].map(|split: usize| offsets.get(&split.to_string()).map_or(0, |o| o.parse().unwrap()));
+                let at = [0, 1].map(|split: usize| {
+                    offsets.get(&split.to_string()).map_or(0, |o| o.parse().unwrap())
+                });
                 Ok(Box::new(Numbers { at, bound: [ALL; 2], read: read.clone() }))
             })
         };
@@ -332,24 +378,35 @@ mod tests {
             if members.len() < 6 && random.random_bool(0.01) {
                 // New members start at random offsets, as after a restart; some are dropped and reopened.
                 let at = [random.random_range(0..ALL / 4), random.random_range(0..ALL / 4)];
-                let member = SharedReader::new(&ConnectorSpec::default(), 0, 1, offsets(at), open.clone()).unwrap();
+                let member =
+                    SharedReader::new(&ConnectorSpec::default(), 0, 1, offsets(at), open.clone())
+                        .unwrap();
                 members.push((member, Vec::new(), at));
             }
-            let Some(one) = (!members.is_empty()).then(|| random.random_range(0..members.len())) else { continue };
+            let Some(one) = (!members.is_empty()).then(|| random.random_range(0..members.len()))
+            else {
+                continue;
+            };
             let (member, rows, _) = &mut members[one];
-            let next = tokio::time::timeout(std::time::Duration::from_millis(5), member.next(random.random_range(1..100)));
+            let next = tokio::time::timeout(
+                std::time::Duration::from_millis(5),
+                member.next(random.random_range(1..100)),
+            );
             if let Ok(batch) = next.await {
                 let batch = batch.unwrap().unwrap();
                 rows.extend_from_slice(batch.rows.column(0).as_primitive::<Int64Type>().values());
             }
-            if members.len() == 6 && members.iter().all(|(_, rows, at)| rows.len() as u64 == 2 * ALL - at[0] - at[1]) {
+            if members.len() == 6
+                && members.iter().all(|(_, rows, at)| rows.len() as u64 == 2 * ALL - at[0] - at[1])
+            {
                 break;
             }
         }
         let mut wanted = 0;
         for (_, rows, at) in &mut members {
             rows.sort_unstable();
-            let all: Vec<i64> = (0..2 * ALL).filter(|n| n / 2 >= at[(n % 2) as usize]).map(|n| n as i64).collect();
+            let all: Vec<i64> =
+                (0..2 * ALL).filter(|n| n / 2 >= at[(n % 2) as usize]).map(|n| n as i64).collect();
             assert!(*rows == all, "{} of {}", rows.len(), all.len());
             wanted += all.len();
         }

@@ -42,12 +42,14 @@ impl SinkWriterParams {
 
     /// The name that makes a position an ID for deduplication. A restore reuses positions for other changes.
     pub(crate) fn name_at(&self, position: i64) -> String {
-        self.timeline(position).map_or_else(|| self.name.clone(), |epoch| format!("{}.{:x}", self.name, epoch.0))
+        self.timeline(position)
+            .map_or_else(|| self.name.clone(), |epoch| format!("{}.{:x}", self.name, epoch.0))
     }
 
     /// A version that rises with the position, after a restore, and from a sink to its successor: Unix nanoseconds, plus `step` for each change.
     pub(crate) fn version_at(&self, position: i64, step: u64) -> u64 {
-        self.timeline(position).unwrap_or(self.created).millis() * 1_000_000 + position as u64 * step
+        self.timeline(position).unwrap_or(self.created).millis() * 1_000_000
+            + position as u64 * step
     }
 }
 
@@ -70,14 +72,20 @@ impl SinkChanges {
 
     /// The rows to apply to a keyed target, each with whether it is deleted.
     pub(crate) fn upserts(&self) -> impl Iterator<Item = (usize, bool)> {
-        let applied = self.kinds.values().iter().enumerate().filter(|(_, kind)| !matches!(**kind, change::SKIPPED | change::BEFORE));
+        let applied = self
+            .kinds
+            .values()
+            .iter()
+            .enumerate()
+            .filter(|(_, kind)| !matches!(**kind, change::SKIPPED | change::BEFORE));
         applied.map(|(row, kind)| (row, *kind == change::DELETE))
     }
 
     /// A row as a JSON object.
     pub fn row_json(&self, row: usize) -> String {
         let mut json = Vec::new();
-        eddyline_formats::json_rows::JsonRows::new(&self.rows.slice(row, 1)).write_object(0, &mut json);
+        eddyline_formats::json_rows::JsonRows::new(&self.rows.slice(row, 1))
+            .write_object(0, &mut json);
         String::from_utf8_lossy(&json).into_owned()
     }
 
@@ -88,7 +96,11 @@ impl SinkChanges {
             to += 1;
         }
         let end = self.end - (self.kinds.len() - to) as i64;
-        SinkChanges { kinds: self.kinds.slice(from, to - from), rows: self.rows.slice(from, to - from), end }
+        SinkChanges {
+            kinds: self.kinds.slice(from, to - from),
+            rows: self.rows.slice(from, to - from),
+            end,
+        }
     }
 }
 
@@ -158,11 +170,15 @@ pub(crate) fn rejection(message: impl Into<String>) -> Error {
 
 /// Whether a sink whose target has rows, and no messages, applies updates and deletes.
 pub(crate) fn is_upsert(spec: &ConnectorSpec) -> Result<bool> {
-    let is_native = matches!(spec.encode.as_str(), "" | "json") && spec.encode_options.keys().all(|name| name == "force_append_only");
+    let is_native = matches!(spec.encode.as_str(), "" | "json")
+        && spec.encode_options.keys().all(|name| name == "force_append_only");
     match spec.format.as_str() {
         format @ ("" | "plain" | "upsert") if is_native => Ok(format == "upsert"),
-        _ => Err(crate::options::refused(format!("connector \"{}\" writes the target's own format", spec.connector))
-            .with_hint("Use type = 'append-only' or 'upsert', without FORMAT and ENCODE.")),
+        _ => Err(crate::options::refused(format!(
+            "connector \"{}\" writes the target's own format",
+            spec.connector
+        ))
+        .with_hint("Use type = 'append-only' or 'upsert', without FORMAT and ENCODE.")),
     }
 }
 

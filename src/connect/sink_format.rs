@@ -38,45 +38,91 @@ struct MessagePart<'a> {
 impl SinkFormat {
     /// Reads and checks the clause. Without ENCODE it is JSON.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        let spec = &ConnectorSpec { encode: if spec.encode.is_empty() { "json".to_owned() } else { spec.encode.clone() }, ..spec.clone() };
+        let spec = &ConnectorSpec {
+            encode: if spec.encode.is_empty() { "json".to_owned() } else { spec.encode.clone() },
+            ..spec.clone()
+        };
         let format = ChangeFormat::of(&spec.format)?;
         let mut options = OptionReader::new(&spec.encode_options);
         options.text("force_append_only");
-        let (entry, message) = encodings::parse(spec, &mut options, "write", |encoding| encoding.write_messages)?;
+        let (entry, message) =
+            encodings::parse(spec, &mut options, "write", |encoding| encoding.write_messages)?;
         let (schemas, auto_register) = match entry.schema_kind {
-            Some(_) => (SchemaOrigin::parse(spec, entry, &mut options)?, options.flag("auto.register.schemas", true)?),
+            Some(_) => (
+                SchemaOrigin::parse(spec, entry, &mut options)?,
+                options.flag("auto.register.schemas", true)?,
+            ),
             None => (SchemaOrigin::default(), false),
         };
         encodings::finish(spec, options)?;
         if format == ChangeFormat::Debezium && schemas.kind == Some("PROTOBUF") {
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT DEBEZIUM cannot be written as ENCODE PROTOBUF")
-                .with_hint("Use ENCODE JSON or AVRO."));
+            return Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "FORMAT DEBEZIUM cannot be written as ENCODE PROTOBUF",
+            )
+            .with_hint("Use ENCODE JSON or AVRO."));
         }
-        Ok(SinkFormat { format, schemas, message, auto_register, fields: schema_of(&spec.columns).fields().clone() })
+        Ok(SinkFormat {
+            format,
+            schemas,
+            message,
+            auto_register,
+            fields: schema_of(&spec.columns).fields().clone(),
+        })
     }
 
     /// For a broker whose messages have no key.
     pub(crate) fn parse_keyless(spec: &ConnectorSpec) -> Result<Self> {
-        let message = format!("connector \"{}\" cannot write FORMAT UPSERT: its messages have no key", spec.connector);
-        let refusal = crate::options::refused(message).with_hint("Use FORMAT PLAIN for new rows, or DEBEZIUM for changes.");
-        Some(Self::parse(spec)?).filter(|parsed| parsed.format != ChangeFormat::Upsert).ok_or(refusal)
+        let message = format!(
+            "connector \"{}\" cannot write FORMAT UPSERT: its messages have no key",
+            spec.connector
+        );
+        let refusal = crate::options::refused(message)
+            .with_hint("Use FORMAT PLAIN for new rows, or DEBEZIUM for changes.");
+        Some(Self::parse(spec)?)
+            .filter(|parsed| parsed.format != ChangeFormat::Upsert)
+            .ok_or(refusal)
     }
 
     /// The encoder for a topic. Registers the schemas that are missing.
-    pub(crate) async fn encoder(&self, topic: &str, key_columns: &[usize], sink: &str) -> Result<MessageEncoder> {
+    pub(crate) async fn encoder(
+        &self,
+        topic: &str,
+        key_columns: &[usize],
+        sink: &str,
+    ) -> Result<MessageEncoder> {
         let key_fields: Fields = key_columns.iter().map(|at| self.fields[*at].clone()).collect();
         let (message, is_event) = (self.message.as_deref(), self.format == ChangeFormat::Debezium);
-        let value =
-            self.part(MessagePart { subject: format!("{topic}-value"), name: "Value", fields: &self.fields, message, is_event }).await?;
+        let value = self
+            .part(MessagePart {
+                subject: format!("{topic}-value"),
+                name: "Value",
+                fields: &self.fields,
+                message,
+                is_event,
+            })
+            .await?;
         // Without a registry a key has no schema.
         let key = match key_columns.is_empty() || self.schemas.registry.is_none() {
             true => RowEncoder::Json,
             false => {
-                self.part(MessagePart { subject: format!("{topic}-key"), name: "Key", fields: &key_fields, message: None, is_event: false })
-                    .await?
+                self.part(MessagePart {
+                    subject: format!("{topic}-key"),
+                    name: "Key",
+                    fields: &key_fields,
+                    message: None,
+                    is_event: false,
+                })
+                .await?
             }
         };
-        Ok(MessageEncoder { format: self.format, value, key, key_columns: key_columns.to_vec(), sink: sink.to_owned() })
+        Ok(MessageEncoder {
+            format: self.format,
+            value,
+            key,
+            key_columns: key_columns.to_vec(),
+            sink: sink.to_owned(),
+        })
     }
 
     async fn part(&self, part: MessagePart<'_>) -> Result<RowEncoder> {
@@ -85,14 +131,23 @@ impl SinkFormat {
             return part.avro_encoder(&schema, header);
         }
         let (Some(kind), Some(registry)) = (self.schemas.kind, &self.schemas.registry) else {
-            return self.schemas.read_location()?.map_or(Ok(RowEncoder::Json), |schema| part.encoder(&schema, None));
+            return self
+                .schemas
+                .read_location()?
+                .map_or(Ok(RowEncoder::Json), |schema| part.encoder(&schema, None));
         };
-        let latest = registry.latest(&part.subject, Some(kind)).await?.map(|(id, schema)| part.encoder(&schema, Some(id)));
+        let latest = registry
+            .latest(&part.subject, Some(kind))
+            .await?
+            .map(|(id, schema)| part.encoder(&schema, Some(id)));
         match latest {
             Some(Ok(encoder)) => return Ok(encoder),
             Some(Err(error)) if !self.auto_register => return Err(error),
             None if !self.auto_register => {
-                return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("the schema registry has no subject \"{}\"", part.subject)));
+                return Err(Error::user(
+                    SqlState::UNDEFINED_OBJECT,
+                    format!("the schema registry has no subject \"{}\"", part.subject),
+                ));
             }
             Some(Err(_)) | None => {}
         }
@@ -114,7 +169,9 @@ impl MessagePart<'_> {
 
     fn avro_encoder(&self, source: &SchemaSource, prefix: Vec<u8>) -> Result<RowEncoder> {
         let schema = AvroSchema::parse(source)?;
-        schema.check_fields(&self.columns(), self.is_event).map(|()| RowEncoder::Avro(schema, prefix))
+        schema
+            .check_fields(&self.columns(), self.is_event)
+            .map(|()| RowEncoder::Avro(schema, prefix))
     }
 
     fn encoder(&self, source: &SchemaSource, id: Option<u32>) -> Result<RowEncoder> {
@@ -140,12 +197,21 @@ pub(crate) fn encode_values(
     add: &mut dyn FnMut(usize, &[u8]) -> Result<()>,
 ) -> Result<Vec<(usize, Error)>> {
     let mut rejected = Vec::new();
-    let unfit = encoder.each(&changes.kinds, &changes.rows, eddyline_env::clock::unix_millis(), |message| {
-        if message.value.is_some() || encoder.format == ChangeFormat::Upsert {
-            rejected.extend(add(message.row, message.value.unwrap_or_default()).err().map(|error| (message.row, error)));
-        }
-        Ok(())
-    })?;
+    let unfit = encoder.each(
+        &changes.kinds,
+        &changes.rows,
+        eddyline_env::clock::unix_millis(),
+        |message| {
+            if message.value.is_some() || encoder.format == ChangeFormat::Upsert {
+                rejected.extend(
+                    add(message.row, message.value.unwrap_or_default())
+                        .err()
+                        .map(|error| (message.row, error)),
+                );
+            }
+            Ok(())
+        },
+    )?;
     rejected.extend(unfit);
     Ok(rejected)
 }
@@ -164,6 +230,11 @@ pub(crate) fn json_keys(keys: &arrow::array::RecordBatch) -> Result<Vec<String>>
 
 /// Rejects a message above a limit.
 pub(crate) fn check_size(bytes: usize, limit: usize) -> Result<()> {
-    let error = || Error::user(SqlState::LIMIT_EXCEEDED, format!("the message has {bytes} bytes, but the limit is {limit}"));
+    let error = || {
+        Error::user(
+            SqlState::LIMIT_EXCEEDED,
+            format!("the message has {bytes} bytes, but the limit is {limit}"),
+        )
+    };
     if bytes > limit { Err(error()) } else { Ok(()) }
 }

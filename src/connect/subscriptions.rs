@@ -12,11 +12,18 @@ pub fn reader_name(source: &Relation) -> String {
 /// The option by which two connectors would take each other's subscription.
 pub fn shared_subscription(one: &ConnectorSpec, other: &ConnectorSpec) -> Option<&'static str> {
     let names: &[&str] = match one.connector.as_str() {
-        _ if one.connector != other.connector || !one.acknowledges() || !other.acknowledges() => return None,
+        _ if one.connector != other.connector || !one.acknowledges() || !other.acknowledges() => {
+            return None;
+        }
         "mqtt" => &["client_id", "url"],
         _ => &["consumer.durable_name", "stream", "server_url"],
     };
-    names.iter().all(|name| one.options.contains_key(*name) && one.options.get(*name) == other.options.get(*name)).then_some(names[0])
+    names
+        .iter()
+        .all(|name| {
+            one.options.contains_key(*name) && one.options.get(*name) == other.options.get(*name)
+        })
+        .then_some(names[0])
 }
 
 /// Ends the subscription of a dropped table. `revealed` is its connector with the values of secrets.

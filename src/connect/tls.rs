@@ -7,13 +7,17 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::{self, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::{
+    self, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
 
 /// Several times the bundle of all public authorities.
 const MAX_PEM_BYTES: u64 = 4 << 20;
@@ -47,7 +51,13 @@ impl ServerCertVerifier for SslModeVerifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         if self.mode >= TlsMode::VerifyCa {
             let parsed = ParsedCertificate::try_from(certificate)?;
-            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.roots,
+                intermediates,
+                now,
+                self.algorithms.all,
+            )?;
             if self.mode == TlsMode::VerifyFull {
                 verify_server_name(&parsed, name)?;
             }
@@ -61,7 +71,9 @@ impl ServerCertVerifier for SslModeVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed(|| crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms))
+        self.signed(|| {
+            crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        })
     }
 
     fn verify_tls13_signature(
@@ -70,7 +82,9 @@ impl ServerCertVerifier for SslModeVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed(|| crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms))
+        self.signed(|| {
+            crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        })
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -84,7 +98,11 @@ impl SslModeVerifier {
         &self,
         check: impl FnOnce() -> Result<HandshakeSignatureValid, rustls::Error>,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        if self.mode >= TlsMode::VerifyCa { check() } else { Ok(HandshakeSignatureValid::assertion()) }
+        if self.mode >= TlsMode::VerifyCa {
+            check()
+        } else {
+            Ok(HandshakeSignatureValid::assertion())
+        }
     }
 }
 
@@ -99,15 +117,25 @@ pub(crate) struct TlsCertificates {
 
 impl TlsCertificates {
     pub fn parse(options: &mut OptionReader<'_>) -> Result<Self> {
-        let identity = match (options.text("ssl.cert"), options.text("ssl.key"), options.text("ssl.key.location")) {
+        let identity = match (
+            options.text("ssl.cert"),
+            options.text("ssl.key"),
+            options.text("ssl.key.location"),
+        ) {
             (None, None, None) => None,
             (Some(chain), ..) if chain.contains("PRIVATE KEY") => {
-                return Err(invalid("ssl.cert", "...", "only certificates; the key belongs in ssl.key"));
+                return Err(invalid(
+                    "ssl.cert",
+                    "...",
+                    "only certificates; the key belongs in ssl.key",
+                ));
             }
             (_, Some(key), _) if !key.contains(PEM_START) => {
                 return Err(invalid("ssl.key", "...", "PEM text; ssl.key.location takes a path"));
             }
-            (Some(certificate), Some(key), None) | (Some(certificate), None, Some(key)) => Some([certificate, key].map(str::to_owned)),
+            (Some(certificate), Some(key), None) | (Some(certificate), None, Some(key)) => {
+                Some([certificate, key].map(str::to_owned))
+            }
             _ => {
                 return Err(Error::user(
                     SqlState::INVALID_PARAMETER_VALUE,
@@ -115,12 +143,16 @@ impl TlsCertificates {
                 ));
             }
         };
-        Ok(TlsCertificates { root_certificates: options.text("ssl.root.cert").map(str::to_owned), identity })
+        Ok(TlsCertificates {
+            root_certificates: options.text("ssl.root.cert").map(str::to_owned),
+            identity,
+        })
     }
 
     /// For a server whose URL says whether it has TLS.
     pub fn parse_for(options: &mut OptionReader<'_>, has_tls: bool) -> Result<Self> {
-        let certificates = Some(Self::parse(options)?).filter(|given| has_tls || *given == Self::default());
+        let certificates =
+            Some(Self::parse(options)?).filter(|given| has_tls || *given == Self::default());
         certificates.ok_or_else(|| refused("options \"ssl.*\" need a URL with TLS"))
     }
 
@@ -134,22 +166,31 @@ impl TlsCertificates {
         let Some([chain, key]) = &self.identity else { return Ok(None) };
         let [chain, key] = [read_pem("ssl.cert", chain)?, read_pem("ssl.key.location", key)?];
         // The errors of the libraries may quote the key.
-        PrivateKeyDer::from_pem_slice(&key)
-            .map_err(|_| invalid("ssl.key", "...", "an unencrypted private key in PEM, with its line breaks"))?;
-        let is_valid = CertificateDer::from_pem_slice(&chain).is_ok_and(|first| ParsedCertificate::try_from(&first).is_ok());
-        if is_valid { Ok(Some([chain, key])) } else { Err(invalid("ssl.cert", "...", "an X.509 version 3 certificate in PEM")) }
+        PrivateKeyDer::from_pem_slice(&key).map_err(|_| {
+            invalid("ssl.key", "...", "an unencrypted private key in PEM, with its line breaks")
+        })?;
+        let is_valid = CertificateDer::from_pem_slice(&chain)
+            .is_ok_and(|first| ParsedCertificate::try_from(&first).is_ok());
+        if is_valid {
+            Ok(Some([chain, key]))
+        } else {
+            Err(invalid("ssl.cert", "...", "an X.509 version 3 certificate in PEM"))
+        }
     }
 
     fn roots(&self, mode: TlsMode) -> Result<RootCertStore> {
         let mut roots = RootCertStore::empty();
         match self.root_certificates()? {
             Some(pem) => {
-                let (added, _) = roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+                let (added, _) =
+                    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
                 if added == 0 {
                     return Err(invalid("ssl.root.cert", "...", "certificates in PEM"));
                 }
             }
-            None if mode >= TlsMode::VerifyCa => drop(roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs)),
+            None if mode >= TlsMode::VerifyCa => drop(
+                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
+            ),
             None => {}
         }
         Ok(roots)
@@ -157,24 +198,38 @@ impl TlsCertificates {
 
     pub fn config(&self, mode: TlsMode) -> Result<ClientConfig> {
         let provider = Arc::new(crypto::ring::default_provider());
-        let verifier = SslModeVerifier { mode, roots: self.roots(mode)?, algorithms: provider.signature_verification_algorithms };
+        let verifier = SslModeVerifier {
+            mode,
+            roots: self.roots(mode)?,
+            algorithms: provider.signature_verification_algorithms,
+        };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|e| Error::internal(e.to_string()))?;
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
         let Some([chain, key]) = self.identity()? else { return Ok(builder.with_no_client_auth()) };
-        let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| invalid("ssl.key", "...", "an unencrypted private key in PEM"))?;
-        let config = builder.with_client_auth_cert(CertificateDer::pem_slice_iter(&chain).flatten().collect(), key);
-        config.map_err(|e| invalid("ssl.cert", "...", &format!("an X.509 version 3 certificate for the key ({e})")))
+        let key = PrivateKeyDer::from_pem_slice(&key)
+            .map_err(|_| invalid("ssl.key", "...", "an unencrypted private key in PEM"))?;
+        let config = builder
+            .with_client_auth_cert(CertificateDer::pem_slice_iter(&chain).flatten().collect(), key);
+        config.map_err(|e| {
+            invalid("ssl.cert", "...", &format!("an X.509 version 3 certificate for the key ({e})"))
+        })
     }
 
     /// Starts TLS on a socket, unless the mode disables it.
-    pub async fn secure(&self, mode: TlsMode, host: &str, socket: TcpStream) -> io::Result<Box<dyn ClientSocket>> {
+    pub async fn secure(
+        &self,
+        mode: TlsMode,
+        host: &str,
+        socket: TcpStream,
+    ) -> io::Result<Box<dyn ClientSocket>> {
         socket.set_nodelay(true)?;
         if mode == TlsMode::Disabled {
             return Ok(Box::new(socket));
         }
-        let config = self.config(mode).map_err(|error| io::Error::other(crate::with_hint(&error)))?;
+        let config =
+            self.config(mode).map_err(|error| io::Error::other(crate::with_hint(&error)))?;
         Ok(Box::new(handshake(config, host, socket).await?))
     }
 }
@@ -188,11 +243,15 @@ fn read_pem(option: &str, given: &str) -> Result<Vec<u8>> {
     if let Some(text) = pem_text(given) {
         return Ok(text.into());
     }
-    let is_small_file = std::fs::metadata(given).is_ok_and(|file| file.is_file() && file.len() <= MAX_PEM_BYTES);
+    let is_small_file =
+        std::fs::metadata(given).is_ok_and(|file| file.is_file() && file.len() <= MAX_PEM_BYTES);
     let pem = is_small_file.then(|| std::fs::read(given).ok()).flatten();
     // A byte order mark may precede the first line.
-    let pem = pem.and_then(|mut pem| Some(pem.split_off(memchr::memmem::find(&pem, PEM_START.as_bytes())?)));
-    pem.ok_or_else(|| invalid(option, given, "PEM text, or the path of a readable PEM file in UTF-8"))
+    let pem = pem
+        .and_then(|mut pem| Some(pem.split_off(memchr::memmem::find(&pem, PEM_START.as_bytes())?)));
+    pem.ok_or_else(|| {
+        invalid(option, given, "PEM text, or the path of a readable PEM file in UTF-8")
+    })
 }
 
 /// A connection with or without TLS.
@@ -200,9 +259,16 @@ pub(crate) trait ClientSocket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> ClientSocket for T {}
 
-pub(crate) async fn handshake(config: ClientConfig, host: &str, socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+pub(crate) async fn handshake(
+    config: ClientConfig,
+    host: &str,
+    socket: TcpStream,
+) -> io::Result<TlsStream<TcpStream>> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await.map_err(|e| io::Error::other(format!("TLS: {e}")))
+    tokio_rustls::TlsConnector::from(Arc::new(config))
+        .connect(name, socket)
+        .await
+        .map_err(|e| io::Error::other(format!("TLS: {e}")))
 }
 
 /// The host of a URL, without the brackets of an IPv6 address.

@@ -53,7 +53,9 @@ pub(crate) struct WebhookSpec {
 impl WebhookSpec {
     /// Reads and checks the options.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        if !matches!(spec.format.as_str(), "" | "plain") || !matches!(spec.encode.as_str(), "" | "json" | "bytes") {
+        if !matches!(spec.format.as_str(), "" | "plain")
+            || !matches!(spec.encode.as_str(), "" | "json" | "bytes")
+        {
             return Err(Error::user(
                 SqlState::INVALID_PARAMETER_VALUE,
                 "connector \"webhook\" reads FORMAT PLAIN ENCODE JSON or BYTES only",
@@ -81,12 +83,21 @@ impl WebhookSpec {
         };
         let secret = options.text("signature.secret").map(str::to_owned);
         options.finish("connector \"webhook\"")?;
-        let header = if scheme == WebhookSignatureScheme::Standard { Some(header.unwrap_or("webhook-signature")) } else { header };
+        let header = if scheme == WebhookSignatureScheme::Standard {
+            Some(header.unwrap_or("webhook-signature"))
+        } else {
+            header
+        };
         let signature = match (header, secret) {
             (None, None) => None,
-            (Some(header), Some(secret)) => Some(WebhookSignature { header: header.to_lowercase(), prefix, secret, scheme }),
+            (Some(header), Some(secret)) => {
+                Some(WebhookSignature { header: header.to_lowercase(), prefix, secret, scheme })
+            }
             _ => {
-                return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "signature.header and signature.secret must be set together"));
+                return Err(Error::user(
+                    SqlState::INVALID_PARAMETER_VALUE,
+                    "signature.header and signature.secret must be set together",
+                ));
             }
         };
         Ok(WebhookSpec { signature, json })
@@ -94,16 +105,23 @@ impl WebhookSpec {
 
     fn check<'h>(&self, header: impl Fn(&str) -> Option<&'h str>, body: &[u8]) -> Result<()> {
         let Some(wanted) = &self.signature else { return Ok(()) };
-        let refused = |why: &str| Error::user(SqlState("28000"), format!("invalid webhook signature: {why}"));
-        let given = header(&wanted.header).ok_or_else(|| refused(&format!("header {} is missing", wanted.header)))?;
-        let given = given
-            .strip_prefix(&wanted.prefix)
-            .ok_or_else(|| refused(&format!("header {} does not begin with \"{}\"", wanted.header, wanted.prefix)))?;
+        let refused =
+            |why: &str| Error::user(SqlState("28000"), format!("invalid webhook signature: {why}"));
+        let given = header(&wanted.header)
+            .ok_or_else(|| refused(&format!("header {} is missing", wanted.header)))?;
+        let given = given.strip_prefix(&wanted.prefix).ok_or_else(|| {
+            refused(&format!("header {} does not begin with \"{}\"", wanted.header, wanted.prefix))
+        })?;
         let is_right = match wanted.scheme {
             // Comparing digests keeps timing from leaking the secret.
             WebhookSignatureScheme::Plain => {
                 let key = hmac::Key::new(hmac::HMAC_SHA256, b"compare");
-                hmac::verify(&key, given.as_bytes(), hmac::sign(&key, wanted.secret.as_bytes()).as_ref()).is_ok()
+                hmac::verify(
+                    &key,
+                    given.as_bytes(),
+                    hmac::sign(&key, wanted.secret.as_bytes()).as_ref(),
+                )
+                .is_ok()
             }
             WebhookSignatureScheme::Standard => {
                 let (id, seconds) = header("webhook-id")
@@ -113,14 +131,22 @@ impl WebhookSpec {
                 if !seconds.parse::<u64>().is_ok_and(|s| s.abs_diff(now) <= MAX_AGE_SECONDS) {
                     return Err(refused("it is too old, or from the future"));
                 }
-                let keys: Vec<_> = standard_keys(&wanted.secret).iter().map(|key| hmac::Key::new(hmac::HMAC_SHA256, key)).collect();
+                let keys: Vec<_> = standard_keys(&wanted.secret)
+                    .iter()
+                    .map(|key| hmac::Key::new(hmac::HMAC_SHA256, key))
+                    .collect();
                 let signed = [format!("{id}.{seconds}.").as_bytes(), body].concat();
-                let tags = given.split(' ').filter_map(|s| s.strip_prefix("v1,")).filter_map(base64);
-                tags.into_iter().any(|tag| keys.iter().any(|key| hmac::verify(key, &signed, &tag).is_ok()))
+                let tags =
+                    given.split(' ').filter_map(|s| s.strip_prefix("v1,")).filter_map(base64);
+                tags.into_iter()
+                    .any(|tag| keys.iter().any(|key| hmac::verify(key, &signed, &tag).is_ok()))
             }
             WebhookSignatureScheme::Sha256 | WebhookSignatureScheme::Sha1 => {
-                let algorithm =
-                    if wanted.scheme == WebhookSignatureScheme::Sha1 { hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY } else { hmac::HMAC_SHA256 };
+                let algorithm = if wanted.scheme == WebhookSignatureScheme::Sha1 {
+                    hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY
+                } else {
+                    hmac::HMAC_SHA256
+                };
                 let key = hmac::Key::new(algorithm, wanted.secret.as_bytes());
                 let tags = [hexadecimal(given), base64(given)];
                 tags.into_iter().flatten().any(|tag| hmac::verify(&key, body, &tag).is_ok())
@@ -135,7 +161,10 @@ impl WebhookSpec {
 pub(crate) fn standard_keys(secret: &str) -> Vec<Vec<u8>> {
     match secret.strip_prefix("whsec_").and_then(base64) {
         Some(key) => vec![key],
-        None => [secret.as_bytes().to_vec()].into_iter().chain(base64(secret).filter(|key| key.len() >= MIN_KEY_BYTES)).collect(),
+        None => [secret.as_bytes().to_vec()]
+            .into_iter()
+            .chain(base64(secret).filter(|key| key.len() >= MIN_KEY_BYTES))
+            .collect(),
     }
 }
 
@@ -162,9 +191,14 @@ pub fn webhook_rows<'h>(
     }
     // curl sends JSON with the form content type by default.
     let is_json = matches!(json::text(body)?.trim_start().as_bytes().first(), Some(b'{' | b'['));
-    let is_form = !is_json && header("content-type").is_some_and(|kind| kind.starts_with("application/x-www-form-urlencoded"));
+    let is_form = !is_json
+        && header("content-type")
+            .is_some_and(|kind| kind.starts_with("application/x-www-form-urlencoded"));
     let form = is_form.then(|| form_as_json(body));
-    let (mut reader, names) = (JsonReader::new(webhook.json), RowBatchBuilder::new(&spec.columns, defaults).names().to_vec());
+    let (mut reader, names) = (
+        JsonReader::new(webhook.json),
+        RowBatchBuilder::new(&spec.columns, defaults).names().to_vec(),
+    );
     let text = form.as_deref().map_or_else(|| json::text(body), Ok)?;
     let body_column = body_column(spec);
     // Each element with its record, and whether that lacks a field for the column of the body.
@@ -173,10 +207,15 @@ pub fn webhook_rows<'h>(
     for element in json::elements(text)? {
         let record = reader.open(element.as_bytes(), &names)?;
         let own = record.as_ref().map(JsonRecord::keys).unwrap_or_default();
-        let is_body = body_column.is_some_and(|at| FieldMapping::new(&own, &[], &names).source_of(at).is_none());
+        let is_body = body_column
+            .is_some_and(|at| FieldMapping::new(&own, &[], &names).source_of(at).is_none());
         keys.extend(own);
         if record.is_some() || is_body {
-            records.push((element, record.filter(|_| !is_body || element.trim_start().starts_with('{')), is_body));
+            records.push((
+                element,
+                record.filter(|_| !is_body || element.trim_start().starts_with('{')),
+                is_body,
+            ));
         }
     }
     let binding = FieldMapping::new(&Vec::from_iter(keys), &[], &names);
@@ -184,14 +223,21 @@ pub fn webhook_rows<'h>(
         records = vec![(text, None, true)];
     }
     let is_only = |at: usize| binding.matched() == 0 && body_column.is_none() && at == 0;
-    let is_wanted = |at: &usize| spec.columns[*at].effective_default().is_none() || binding.source_of(*at).is_some() || is_only(*at);
-    let wanted: Vec<_> = (0..names.len()).filter(is_wanted).map(|at| spec.columns[at].clone()).collect();
+    let is_wanted = |at: &usize| {
+        spec.columns[*at].effective_default().is_none()
+            || binding.source_of(*at).is_some()
+            || is_only(*at)
+    };
+    let wanted: Vec<_> =
+        (0..names.len()).filter(is_wanted).map(|at| spec.columns[at].clone()).collect();
     let body_column = body_column.map(|column| (0..column).filter(is_wanted).count());
     let mut columns = RowBatchBuilder::new(&wanted, defaults);
     for (at, (element, record, is_body)) in records.iter().enumerate() {
         let appended = columns.append(|row| {
             record.iter().try_for_each(|record| record.fill(row))?;
-            body_column.filter(|_| *is_body).map_or(Ok(()), |column| row.set(column, &Datum::Document(element.as_bytes().into())))
+            body_column.filter(|_| *is_body).map_or(Ok(()), |column| {
+                row.set(column, &Datum::Document(element.as_bytes().into()))
+            })
         });
         appended.map_err(|(error, _)| error.context(format_args!("row {}", at + 1)))?;
     }
@@ -201,7 +247,8 @@ pub fn webhook_rows<'h>(
 
 /// The column that takes a body without a field of its name, as in RisingWave's `(data JSONB)`: the only one without a default, if it is JSONB.
 fn body_column(spec: &ConnectorSpec) -> Option<usize> {
-    let mut without_default = spec.columns.iter().enumerate().filter(|(_, column)| column.effective_default().is_none());
+    let mut without_default =
+        spec.columns.iter().enumerate().filter(|(_, column)| column.effective_default().is_none());
     let (at, column) = without_default.next()?;
     (is_json(&column.data_type) && without_default.next().is_none()).then_some(at)
 }
@@ -221,7 +268,11 @@ mod tests {
     use arrow::datatypes::DataType;
     use eddyline_protocol::ColumnDef;
 
-    fn webhook_rows<'h>(spec: &ConnectorSpec, header: impl Fn(&str) -> Option<&'h str>, body: &[u8]) -> Result<RecordBatch> {
+    fn webhook_rows<'h>(
+        spec: &ConnectorSpec,
+        header: impl Fn(&str) -> Option<&'h str>,
+        body: &[u8],
+    ) -> Result<RecordBatch> {
         super::webhook_rows(spec, &ColumnDefaults::new(), header, body, |_| {})
     }
 
@@ -229,7 +280,10 @@ mod tests {
         ConnectorSpec {
             connector: "webhook".into(),
             options: options.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect(),
-            columns: vec![ColumnDef::new("id", DataType::Int64), ColumnDef::new("name", DataType::Utf8)],
+            columns: vec![
+                ColumnDef::new("id", DataType::Int64),
+                ColumnDef::new("name", DataType::Utf8),
+            ],
             ..ConnectorSpec::default()
         }
     }
@@ -243,17 +297,37 @@ mod tests {
         ]);
         // The example of GitHub's documentation, whose body is no JSON.
         let right = "sha256=757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
-        let header = |value: &'static str| move |name: &str| (name == "x-hub-signature-256").then_some(value);
+        let header = |value: &'static str| {
+            move |name: &str| (name == "x-hub-signature-256").then_some(value)
+        };
         let error = webhook_rows(&signed, header(right), b"Hello, World!").unwrap_err();
         assert_eq!(error.sqlstate(), SqlState::INVALID_TEXT, "{error}");
-        for (headers, why) in [("sha256=00", "does not match"), (&right[7..], "does not begin"), ("sha256=xyz", "does not match")] {
+        for (headers, why) in [
+            ("sha256=00", "does not match"),
+            (&right[7..], "does not begin"),
+            ("sha256=xyz", "does not match"),
+        ] {
             let error = webhook_rows(&signed, header(headers), b"Hello, World!").unwrap_err();
             assert!(error.sqlstate().0 == "28000" && error.to_string().contains(why), "{error}");
         }
-        let plain = spec(&[("signature.header", "x-token"), ("signature.secret", "abc"), ("signature.algorithm", "none")]);
-        assert_eq!(webhook_rows(&plain, |_| Some("abc"), br#"[{"id":1},{"id":2,"name":"x"}]"#).unwrap().num_rows(), 2);
+        let plain = spec(&[
+            ("signature.header", "x-token"),
+            ("signature.secret", "abc"),
+            ("signature.algorithm", "none"),
+        ]);
+        assert_eq!(
+            webhook_rows(&plain, |_| Some("abc"), br#"[{"id":1},{"id":2,"name":"x"}]"#)
+                .unwrap()
+                .num_rows(),
+            2
+        );
         assert!(webhook_rows(&plain, |_| Some("abd"), b"{}").is_err());
-        assert!(webhook_rows(&plain, |_| None, b"{}").unwrap_err().to_string().contains("x-token is missing"));
+        assert!(
+            webhook_rows(&plain, |_| None, b"{}")
+                .unwrap_err()
+                .to_string()
+                .contains("x-token is missing")
+        );
     }
 
     #[test]

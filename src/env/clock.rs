@@ -29,9 +29,12 @@ const SIMULATED_START: u64 = 1_800_000_000_000_000;
 /// Microseconds since the Unix epoch.
 pub fn unix_micros() -> u64 {
     if let Some(elapsed) = simulation::elapsed() {
-        return (SIMULATED_START + elapsed.as_micros() as u64).saturating_add_signed(simulation::clock_offset_micros());
+        return (SIMULATED_START + elapsed.as_micros() as u64)
+            .saturating_add_signed(simulation::clock_offset_micros());
     }
-    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64)
+    std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .map_or(0, |d| d.as_micros() as u64)
 }
 
 /// Milliseconds since the Unix epoch.

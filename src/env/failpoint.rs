@@ -41,8 +41,15 @@ pub fn set(name: &str, action: Option<FailpointAction>) {
 pub fn install_from_env() -> Result<(), String> {
     let Ok(list) = std::env::var("EDDYLINE_FAILPOINTS") else { return Ok(()) };
     for entry in list.split(';').filter(|e| !e.trim().is_empty()) {
-        let (name, action) = entry.split_once('=').ok_or_else(|| format!("fail point without action: {entry}"))?;
-        set(name.trim(), Some(parse(action.trim()).ok_or_else(|| format!("unknown fail point action: {entry}"))?));
+        let (name, action) =
+            entry.split_once('=').ok_or_else(|| format!("fail point without action: {entry}"))?;
+        set(
+            name.trim(),
+            Some(
+                parse(action.trim())
+                    .ok_or_else(|| format!("unknown fail point action: {entry}"))?,
+            ),
+        );
     }
     Ok(())
 }

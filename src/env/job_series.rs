@@ -1,6 +1,8 @@
 //! The metric series of jobs. They are kept apart, because the exporter cannot unregister those of a dropped job.
 
-use metrics::{Counter, Gauge, Histogram, Key, KeyName, Level, Metadata, Recorder, SharedString, Unit};
+use metrics::{
+    Counter, Gauge, Histogram, Key, KeyName, Level, Metadata, Recorder, SharedString, Unit,
+};
 use metrics_exporter_prometheus::PrometheusRecorder;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -36,7 +38,8 @@ impl JobRecorder {
 
     /// `None`: the series belongs to no job.
     fn register(&self, key: &Key, kind: SeriesKind) -> Option<Arc<AtomicU64>> {
-        let job = key.labels().find(|label| JOB_LABELS.contains(&label.key()))?.value().parse().ok()?;
+        let job =
+            key.labels().find(|label| JOB_LABELS.contains(&label.key()))?.value().parse().ok()?;
         let mut jobs = self.jobs.lock();
         let all = jobs.entry(job).or_default();
         let known = all.iter().position(|series| series.key == *key);
@@ -48,7 +51,9 @@ impl JobRecorder {
 
     /// Removes the series of jobs that do not exist, once nobody has a handle: a shard may start before its node knows the job.
     pub(crate) fn retain(&self, exists: impl Fn(u32) -> bool) {
-        self.jobs.lock().retain(|job, all| exists(*job) || all.iter().any(|series| Arc::strong_count(&series.value) > 1));
+        self.jobs.lock().retain(|job, all| {
+            exists(*job) || all.iter().any(|series| Arc::strong_count(&series.value) > 1)
+        });
     }
 
     /// Records the current values of all jobs in another recorder.
@@ -59,7 +64,9 @@ impl JobRecorder {
             let bits = value.load(Ordering::Relaxed);
             match kind {
                 SeriesKind::Counter => target.register_counter(&key, &metadata).absolute(bits),
-                SeriesKind::Gauge => target.register_gauge(&key, &metadata).set(f64::from_bits(bits)),
+                SeriesKind::Gauge => {
+                    target.register_gauge(&key, &metadata).set(f64::from_bits(bits))
+                }
             }
         }
     }
@@ -79,11 +86,13 @@ impl Recorder for JobRecorder {
     }
 
     fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
-        self.register(key, SeriesKind::Counter).map_or_else(|| self.exporter.register_counter(key, metadata), Counter::from_arc)
+        self.register(key, SeriesKind::Counter)
+            .map_or_else(|| self.exporter.register_counter(key, metadata), Counter::from_arc)
     }
 
     fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
-        self.register(key, SeriesKind::Gauge).map_or_else(|| self.exporter.register_gauge(key, metadata), Gauge::from_arc)
+        self.register(key, SeriesKind::Gauge)
+            .map_or_else(|| self.exporter.register_gauge(key, metadata), Gauge::from_arc)
     }
 
     fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {

@@ -32,5 +32,8 @@ pub fn decode<T>(decoder: impl FnOnce() -> T) -> Option<T> {
 /// [`decode`] for a future.
 pub async fn decode_async<T>(decoder: impl Future<Output = T>) -> Option<T> {
     let mut decoder = pin!(decoder);
-    poll_fn(|context| decode(|| decoder.as_mut().poll(context)).map_or(Poll::Ready(None), |poll| poll.map(Some))).await
+    poll_fn(|context| {
+        decode(|| decoder.as_mut().poll(context)).map_or(Poll::Ready(None), |poll| poll.map(Some))
+    })
+    .await
 }

@@ -39,18 +39,38 @@ const STACK_BYTES: usize = (8 << 20) * STACK_FACTOR;
 pub const DEEP_STACK_BYTES: usize = 256 << 20;
 
 /// With a niceness of 10.
-static QUERIES: DedicatedRuntime =
-    DedicatedRuntime { runtime: OnceLock::new(), name: "query", threads: Some(QUERY_THREADS), priority: 25, stack_bytes: 2 * STACK_BYTES };
+static QUERIES: DedicatedRuntime = DedicatedRuntime {
+    runtime: OnceLock::new(),
+    name: "query",
+    threads: Some(QUERY_THREADS),
+    priority: 25,
+    stack_bytes: 2 * STACK_BYTES,
+};
 /// The same for deep plans, which are walked by recursion.
-static DEEP_QUERIES: DedicatedRuntime =
-    DedicatedRuntime { runtime: OnceLock::new(), name: "deep-query", threads: Some(4), priority: 25, stack_bytes: DEEP_STACK_BYTES };
+static DEEP_QUERIES: DedicatedRuntime = DedicatedRuntime {
+    runtime: OnceLock::new(),
+    name: "deep-query",
+    threads: Some(4),
+    priority: 25,
+    stack_bytes: DEEP_STACK_BYTES,
+};
 /// With a niceness of 5, so that shards process rows before sources read more.
-static SOURCES: DedicatedRuntime =
-    DedicatedRuntime { runtime: OnceLock::new(), name: "source", threads: None, priority: 37, stack_bytes: STACK_BYTES };
+static SOURCES: DedicatedRuntime = DedicatedRuntime {
+    runtime: OnceLock::new(),
+    name: "source",
+    threads: None,
+    priority: 37,
+    stack_bytes: STACK_BYTES,
+};
 
 /// With the priority of the shards, which wait for them.
-static STATE_READS: DedicatedRuntime =
-    DedicatedRuntime { runtime: OnceLock::new(), name: "state-read", threads: None, priority: 50, stack_bytes: STACK_BYTES };
+static STATE_READS: DedicatedRuntime = DedicatedRuntime {
+    runtime: OnceLock::new(),
+    name: "state-read",
+    threads: None,
+    priority: 50,
+    stack_bytes: STACK_BYTES,
+};
 
 thread_local! {
     static IS_DEDICATED_THREAD: Cell<bool> = const { Cell::new(false) };
@@ -109,7 +129,11 @@ pub fn handle() -> Handle {
     match Handle::try_current() {
         // Inside tests each test has a runtime of its own, which must be preferred to another test's.
         Ok(current) if current.runtime_flavor() == RuntimeFlavor::MultiThread => current,
-        current => RUNTIME.get().cloned().or(current.ok()).expect("a runtime is installed before tasks are started"),
+        current => RUNTIME
+            .get()
+            .cloned()
+            .or(current.ok())
+            .expect("a runtime is installed before tasks are started"),
     }
 }
 
@@ -179,7 +203,9 @@ where
 /// Runs blocking work in place, after moving this thread's other tasks to another thread.
 pub fn waiting<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current() {
-        Ok(current) if current.runtime_flavor() == RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
+        Ok(current) if current.runtime_flavor() == RuntimeFlavor::MultiThread => {
+            tokio::task::block_in_place(work)
+        }
         _ => work(),
     }
 }
@@ -208,7 +234,12 @@ static LARGE_WORK_POOL: ComputePool = ComputePool::new("large", None);
 
 impl ComputePool {
     const fn new(name: &'static str, limit: Option<usize>) -> Self {
-        ComputePool { threads: Mutex::new(ComputeThreads { idle: Vec::new(), started: 0 }), returned: Condvar::new(), name, limit }
+        ComputePool {
+            threads: Mutex::new(ComputeThreads { idle: Vec::new(), started: 0 }),
+            returned: Condvar::new(),
+            name,
+            limit,
+        }
     }
 
     fn run<T: Send>(&'static self, work: impl FnOnce() -> T + Send) -> T {
@@ -225,14 +256,21 @@ impl ComputePool {
             if let Some((thread, _)) = threads.idle.pop() {
                 return thread;
             }
-            if threads.started < self.limit.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)) {
+            if threads.started
+                < self
+                    .limit
+                    .unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from))
+            {
                 break;
             }
             self.returned.wait(&mut threads);
         }
         let builder = ThreadPoolBuilder::new().num_threads(1).stack_size(DEEP_STACK_BYTES);
-        let thread =
-            builder.thread_name(|_| self.name.to_owned()).start_handler(|_| QUERIES.settle()).build().expect("threads can be started");
+        let thread = builder
+            .thread_name(|_| self.name.to_owned())
+            .start_handler(|_| QUERIES.settle())
+            .build()
+            .expect("threads can be started");
         threads.started += 1;
         task("idle-thread", self.end_one_when_idle());
         thread
@@ -255,8 +293,14 @@ impl ComputePool {
 /// At most one `large` job per core runs at a time.
 pub fn heavy<T: Send>(large: bool, work: impl FnOnce() -> T + Send) -> T {
     match Handle::try_current() {
-        Ok(current) if current.runtime_flavor() == RuntimeFlavor::MultiThread && !IS_DEDICATED_THREAD.get() && !simulation::is_on() => {
-            tokio::task::block_in_place(|| if large { LARGE_WORK_POOL.run(work) } else { LONG_WORK_POOL.run(work) })
+        Ok(current)
+            if current.runtime_flavor() == RuntimeFlavor::MultiThread
+                && !IS_DEDICATED_THREAD.get()
+                && !simulation::is_on() =>
+        {
+            tokio::task::block_in_place(|| {
+                if large { LARGE_WORK_POOL.run(work) } else { LONG_WORK_POOL.run(work) }
+            })
         }
         _ => work(),
     }
@@ -266,8 +310,15 @@ pub fn heavy<T: Send>(large: bool, work: impl FnOnce() -> T + Send) -> T {
 fn parallel_pool() -> Option<&'static ThreadPool> {
     static POOL: OnceLock<Option<ThreadPool>> = OnceLock::new();
     let build = || {
-        let cores = std::thread::available_parallelism().ok().map(usize::from).filter(|cores| *cores > 1)?;
-        ThreadPoolBuilder::new().num_threads(cores).thread_name(|_| "parallel".to_owned()).build().ok()
+        let cores = std::thread::available_parallelism()
+            .ok()
+            .map(usize::from)
+            .filter(|cores| *cores > 1)?;
+        ThreadPoolBuilder::new()
+            .num_threads(cores)
+            .thread_name(|_| "parallel".to_owned())
+            .build()
+            .ok()
     };
     if simulation::is_on() { None } else { POOL.get_or_init(build).as_ref() }
 }
@@ -278,9 +329,15 @@ pub fn parallelism() -> usize {
 }
 
 /// Maps items on all cores, and blocks until all are done. `grain` items are worth handing to another thread.
-pub fn parallel_map<T: Sync, R: Send>(items: &[T], grain: usize, work: impl Fn(&T) -> R + Send + Sync) -> Vec<R> {
+pub fn parallel_map<T: Sync, R: Send>(
+    items: &[T],
+    grain: usize,
+    work: impl Fn(&T) -> R + Send + Sync,
+) -> Vec<R> {
     match (items.len() > 2 * grain).then(parallel_pool).flatten() {
-        Some(pool) => pool.install(|| items.par_iter().with_min_len(grain).with_max_len(grain).map(work).collect()),
+        Some(pool) => pool.install(|| {
+            items.par_iter().with_min_len(grain).with_max_len(grain).map(work).collect()
+        }),
         None => items.iter().map(work).collect(),
     }
 }
@@ -304,8 +361,13 @@ fn blocking_pool(pool: &OnceLock<Runtime>, shared: &Handle) -> Handle {
     if shared.runtime_flavor() != RuntimeFlavor::MultiThread {
         return shared.clone();
     }
-    let build =
-        || Builder::new_current_thread().thread_name("blocking").thread_stack_size(STACK_BYTES).build().expect("a runtime without threads");
+    let build = || {
+        Builder::new_current_thread()
+            .thread_name("blocking")
+            .thread_stack_size(STACK_BYTES)
+            .build()
+            .expect("a runtime without threads")
+    };
     pool.get_or_init(build).handle().clone()
 }
 
@@ -326,7 +388,10 @@ where
 }
 
 /// Runs a future that may block on its own thread. There is no runtime, so it cannot use timers or sockets.
-pub fn dedicated(name: &'static str, future: impl Future<Output = ()> + Send + 'static) -> std::io::Result<()> {
+pub fn dedicated(
+    name: &'static str,
+    future: impl Future<Output = ()> + Send + 'static,
+) -> std::io::Result<()> {
     if simulation::is_on() {
         task(name, future);
         return Ok(());
@@ -335,11 +400,18 @@ pub fn dedicated(name: &'static str, future: impl Future<Output = ()> + Send + '
 }
 
 /// Starts a named operating-system thread.
-pub fn thread<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> std::io::Result<std::thread::JoinHandle<T>> {
+pub fn thread<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> std::io::Result<std::thread::JoinHandle<T>> {
     std::thread::Builder::new().name(name.to_owned()).spawn(work)
 }
 
 /// The same with a stack of a given size.
-pub fn thread_with_stack(name: &str, bytes: usize, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+pub fn thread_with_stack(
+    name: &str,
+    bytes: usize,
+    work: impl FnOnce() + Send + 'static,
+) -> std::io::Result<()> {
     std::thread::Builder::new().name(name.to_owned()).stack_size(bytes).spawn(work).map(drop)
 }

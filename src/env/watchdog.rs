@@ -50,7 +50,9 @@ fn watch(runtime: &Handle) {
         for (worker, previous) in samples.iter_mut().enumerate() {
             // The count is odd while the worker is parked. A saturated worker never parks, but adds to its busy time between tasks.
             let parks = metrics.worker_park_unpark_count(worker);
-            let sample = parks.is_multiple_of(2).then(|| (parks, metrics.worker_total_busy_duration(worker)));
+            let sample = parks
+                .is_multiple_of(2)
+                .then(|| (parks, metrics.worker_total_busy_duration(worker)));
             is_stalled |= sample.is_some() && sample == *previous;
             *previous = sample;
         }
@@ -59,7 +61,11 @@ fn watch(runtime: &Handle) {
             // If the stalled worker was driving sockets and timers, a parked one takes over only when it is woken.
             runtime.spawn(async {});
         }
-        std::thread::sleep(if samples.iter().any(Option::is_some) { STALL_INTERVAL } else { IDLE_INTERVAL });
+        std::thread::sleep(if samples.iter().any(Option::is_some) {
+            STALL_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        });
     }
 }
 
@@ -120,7 +126,8 @@ mod tests {
 
     /// Whether a timer fires while `tasks` tasks spin on two workers. `spin` gets the condition of its loop.
     async fn timer_fires(tasks: usize, spin: fn(&dyn Fn() -> bool)) -> bool {
-        let (spinning, has_fired) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+        let (spinning, has_fired) =
+            (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
         let deadline = clock::now() + Duration::from_secs(60);
         let spinner = |_| {
             let (spinning, has_fired) = (spinning.clone(), has_fired.clone());
@@ -144,7 +151,10 @@ mod tests {
     async fn tasks_that_never_yield_do_not_stop_timers() {
         start(Handle::current()).unwrap();
         assert!(timer_fires(1, |goes_on| while goes_on() {}).await, "the parked worker takes over");
-        assert!(timer_fires(6, |goes_on| block_in_place_if(|| true, || while goes_on() {})).await, "announced work");
+        assert!(
+            timer_fires(6, |goes_on| block_in_place_if(|| true, || while goes_on() {})).await,
+            "announced work"
+        );
         let with_safepoints = |goes_on: &dyn Fn() -> bool| {
             while goes_on() {
                 safepoint();

@@ -36,7 +36,9 @@ impl CompiledAggregate {
         let logical = positional_schema(&input.project(&columns)?)?;
         let schema = logical.inner().clone();
         let (props, context) = (ExecutionProps::new(), PhysicalPlanningContext::default());
-        let lowered = LoweredAggregateBuilder::new(&expr, &logical, &schema, &props, &context).build().map_err(from_datafusion)?;
+        let lowered = LoweredAggregateBuilder::new(&expr, &logical, &schema, &props, &context)
+            .build()
+            .map_err(from_datafusion)?;
         let mut inputs = lowered.aggregate.expressions();
         inputs.extend(lowered.aggregate.order_bys().iter().map(|s| s.expr.clone()));
         let data_type = lowered.aggregate.field().data_type().clone();
@@ -58,7 +60,11 @@ impl CompiledAggregate {
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?;
         let value = self.value(batch).map_err(from_datafusion)?;
-        Ok(if value.data_type() == &self.data_type { value } else { arrow::compute::cast(&value, &self.data_type)? })
+        Ok(if value.data_type() == &self.data_type {
+            value
+        } else {
+            arrow::compute::cast(&value, &self.data_type)?
+        })
     }
 
     fn value(&self, mut batch: RecordBatch) -> datafusion::common::Result<ArrayRef> {
@@ -72,14 +78,18 @@ impl CompiledAggregate {
         }
         if !self.lowered.order_bys.is_empty() && batch.num_rows() > 1 {
             let by = self.lowered.order_bys.iter().map(|s| {
-                Ok::<_, datafusion::error::DataFusionError>(SortColumn { values: all(&s.expr, &batch)?, options: Some(s.options) })
+                Ok::<_, datafusion::error::DataFusionError>(SortColumn {
+                    values: all(&s.expr, &batch)?,
+                    options: Some(s.options),
+                })
             });
             let order: UInt32Array = lexsort_to_indices(&by.collect::<Result<Vec<_>, _>>()?, None)?;
             batch = take_record_batch(&batch, &order)?;
         }
         let mut accumulator = self.lowered.aggregate.create_accumulator()?;
         if batch.num_rows() > 0 {
-            let values = self.inputs.iter().map(|e| all(e, &batch)).collect::<Result<Vec<_>, _>>()?;
+            let values =
+                self.inputs.iter().map(|e| all(e, &batch)).collect::<Result<Vec<_>, _>>()?;
             accumulator.update_batch(&values)?;
         }
         accumulator.evaluate()?.to_array()

@@ -5,13 +5,13 @@ use crate::errors::from_arrow;
 use crate::operators;
 use crate::pg_types::NUMERIC;
 use arrow::array::{
-    Array, ArrayRef, AsArray, Date32Array, Float32Array, Float64Array, IntervalMonthDayNanoArray, StringArray, Time64MicrosecondArray,
-    TimestampMicrosecondArray,
+    Array, ArrayRef, AsArray, Date32Array, Float32Array, Float64Array, IntervalMonthDayNanoArray,
+    StringArray, Time64MicrosecondArray, TimestampMicrosecondArray,
 };
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Float64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, Time64MicrosecondType, TimeUnit,
-    TimestampMicrosecondType,
+    DataType, Date32Type, Decimal128Type, Float64Type, IntervalMonthDayNano,
+    IntervalMonthDayNanoType, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
 };
 use eddyline_types::conversion::{cast_or_null, through_text};
 use eddyline_types::json::{Json, JsonKind};
@@ -34,9 +34,15 @@ fn has_numbers(array: &DataType) -> bool {
 /// Whether PostgreSQL has an assignment cast: among numbers, among date/time types, from any type to text, or from a `literal`.
 pub fn is_assignable(from: &DataType, to: &DataType, literal: bool) -> bool {
     let time = |t: &DataType| matches!(t, DataType::Date32 | DataType::Timestamp(..));
-    let list = |t: &DataType| matches!(t, DataType::List(_) | DataType::FixedSizeList(..) | DataType::LargeList(_));
+    let list = |t: &DataType| {
+        matches!(t, DataType::List(_) | DataType::FixedSizeList(..) | DataType::LargeList(_))
+    };
     if [from, to].into_iter().all(list) && vector::is_vector(from) != vector::is_vector(to) {
-        return if vector::is_vector(to) { has_numbers(from) } else { vector::as_arrays(from).as_ref() == Some(to) };
+        return if vector::is_vector(to) {
+            has_numbers(from)
+        } else {
+            vector::as_arrays(from).as_ref() == Some(to)
+        };
     }
     from == to
         || *from == DataType::Null
@@ -46,12 +52,23 @@ pub fn is_assignable(from: &DataType, to: &DataType, literal: bool) -> bool {
         || (literal && is_text(from))
         || (list(from) && list(to))
         || (network::is_network(from) && network::is_network(to))
-        || matches!((from, to), (DataType::Timestamp(..) | DataType::Interval(_), DataType::Time64(_)))
+        || matches!(
+            (from, to),
+            (DataType::Timestamp(..) | DataType::Interval(_), DataType::Time64(_))
+        )
         || matches!((from, to), (DataType::Time64(_), DataType::Interval(_)))
         || (is_composite(from) && is_composite(to))
         || (is_json(from) && is_json(to))
-        || matches!((from, to), (DataType::Time64(_) | DataType::Timestamp(_, Some(_)), &TIMETZ) | (&TIMETZ, DataType::Time64(_)))
-        || matches!((from, to), (DataType::Time64(_), DataType::Time64(_)) | (DataType::Interval(_), DataType::Interval(_)))
+        || matches!(
+            (from, to),
+            (DataType::Time64(_) | DataType::Timestamp(_, Some(_)), &TIMETZ)
+                | (&TIMETZ, DataType::Time64(_))
+        )
+        || matches!(
+            (from, to),
+            (DataType::Time64(_), DataType::Time64(_))
+                | (DataType::Interval(_), DataType::Interval(_))
+        )
 }
 
 /// Casts an array. Fails at the first value that does not fit.
@@ -75,55 +92,106 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         (&JSONB, _) => from_json(array, to),
         // Halves to even, as `rint` does.
         _ if from.is_floating() && to.is_integer() => {
-            let rounded: Float64Array = strict(array, &DataType::Float64)?.as_primitive::<Float64Type>().unary(f64::round_ties_even);
+            let rounded: Float64Array = strict(array, &DataType::Float64)?
+                .as_primitive::<Float64Type>()
+                .unary(f64::round_ties_even);
             strict(&(Arc::new(rounded) as ArrayRef), to)
         }
         // Correctly rounded for the precisions that the binder leaves to it.
         (DataType::Decimal128(_, scale), _) if to.is_floating() => {
             let unit = 10f64.powi((*scale).into());
-            let double = |value: i128| if value == DECIMAL_NAN { f64::NAN } else { value as f64 / unit };
-            strict(&(Arc::new(array.as_primitive::<Decimal128Type>().unary::<_, Float64Type>(double)) as ArrayRef), to)
+            let double =
+                |value: i128| if value == DECIMAL_NAN { f64::NAN } else { value as f64 / unit };
+            strict(
+                &(Arc::new(array.as_primitive::<Decimal128Type>().unary::<_, Float64Type>(double))
+                    as ArrayRef),
+                to,
+            )
         }
         // As stored plans of earlier releases round.
-        (DataType::Decimal256(..), DataType::Float32) => assign(&assign(array, &DataType::Float64)?, to),
+        (DataType::Decimal256(..), DataType::Float32) => {
+            assign(&assign(array, &DataType::Float64)?, to)
+        }
         (DataType::Decimal256(_, ..38), DataType::Float64) => strict(array, to),
         _ if from.is_integer() && to.is_decimal() => strict(array, to),
-        _ if from.is_number() && to.is_number() && (from.is_sql_numeric() || to.is_sql_numeric()) => numeric::cast(array, to),
+        _ if from.is_number()
+            && to.is_number()
+            && (from.is_sql_numeric() || to.is_sql_numeric()) =>
+        {
+            numeric::cast(array, to)
+        }
         (DataType::Time64(_) | DataType::Timestamp(..), &TIMETZ) => {
             let times = assign(array, &DataType::Time64(TimeUnit::Microsecond))?;
             timetz::column(
-                times.as_primitive::<Time64MicrosecondType>().iter().map(|micros| Some(ZonedTime { micros: micros?, offset: 0 })),
+                times
+                    .as_primitive::<Time64MicrosecondType>()
+                    .iter()
+                    .map(|micros| Some(ZonedTime { micros: micros?, offset: 0 })),
             )
         }
         (&TIMETZ, DataType::Time64(_)) => Ok(Arc::new(
-            array.as_fixed_size_binary().iter().map(|bytes| Some(ZonedTime::decode(bytes?).micros)).collect::<Time64MicrosecondArray>(),
+            array
+                .as_fixed_size_binary()
+                .iter()
+                .map(|bytes| Some(ZonedTime::decode(bytes?).micros))
+                .collect::<Time64MicrosecondArray>(),
         )),
         (DataType::List(_), _) if vector::is_vector(to) => vector::precision(to).cast_arrays(array),
-        _ if vector::is_vector(from) && vector::is_halfvec(to) => vector::VectorType::Half.cast_vectors(array),
+        _ if vector::is_vector(from) && vector::is_halfvec(to) => {
+            vector::VectorType::Half.cast_vectors(array)
+        }
         (DataType::List(_), DataType::List(element)) => {
             // A slice shares its elements with other rows, whose values must not fail the cast.
-            let own = arrow::compute::take(array, &arrow::array::UInt32Array::from_iter_values(0..array.len() as u32), None)?;
+            let own = arrow::compute::take(
+                array,
+                &arrow::array::UInt32Array::from_iter_values(0..array.len() as u32),
+                None,
+            )?;
             let (_, offsets, values, nulls) = own.as_list::<i32>().clone().into_parts();
-            let lists = arrow::array::ListArray::try_new(element.clone(), offsets, assign(&values, element.data_type())?, nulls)?;
+            let lists = arrow::array::ListArray::try_new(
+                element.clone(),
+                offsets,
+                assign(&values, element.data_type())?,
+                nulls,
+            )?;
             if map::parts(to).is_some() { map::sorted(&lists, false) } else { Ok(Arc::new(lists)) }
         }
-        _ if network::is_network(from) && network::is_network(to) => {
-            Ok(network::column(array.as_fixed_size_binary().iter().map(|value| value.map(InetValue::decode)).collect(), to))
-        }
+        _ if network::is_network(from) && network::is_network(to) => Ok(network::column(
+            array.as_fixed_size_binary().iter().map(|value| value.map(InetValue::decode)).collect(),
+            to,
+        )),
         (DataType::Struct(given), DataType::Struct(fields)) if given.len() == fields.len() => {
-            let columns = array.as_struct().columns().iter().zip(fields).map(|(column, field)| assign(column, field.data_type()));
-            Ok(Arc::new(arrow::array::StructArray::try_new(fields.clone(), columns.collect::<Result<_>>()?, array.nulls().cloned())?))
+            let columns = array
+                .as_struct()
+                .columns()
+                .iter()
+                .zip(fields)
+                .map(|(column, field)| assign(column, field.data_type()));
+            Ok(Arc::new(arrow::array::StructArray::try_new(
+                fields.clone(),
+                columns.collect::<Result<_>>()?,
+                array.nulls().cloned(),
+            )?))
         }
         // Only the time zone label changes. Arrow's cast fails on infinities.
-        (DataType::Timestamp(TimeUnit::Microsecond, _), DataType::Timestamp(TimeUnit::Microsecond, zone)) => {
-            Ok(Arc::new(array.as_primitive::<TimestampMicrosecondType>().clone().with_timezone_opt(zone.clone())))
-        }
+        (
+            DataType::Timestamp(TimeUnit::Microsecond, _),
+            DataType::Timestamp(TimeUnit::Microsecond, zone),
+        ) => Ok(Arc::new(
+            array
+                .as_primitive::<TimestampMicrosecondType>()
+                .clone()
+                .with_timezone_opt(zone.clone()),
+        )),
         (DataType::Float64, DataType::Float32) => {
             let narrow = |wide: f64| match wide as f32 {
                 narrow if narrow.is_infinite() && wide.is_finite() => {
                     Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value out of range: overflow"))
                 }
-                narrow if narrow == 0.0 && wide != 0.0 => Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value out of range: underflow")),
+                narrow if narrow == 0.0 && wide != 0.0 => Err(Error::user(
+                    SqlState::NUMERIC_OUT_OF_RANGE,
+                    "value out of range: underflow",
+                )),
                 narrow => Ok(narrow),
             };
             let narrow: Float32Array = array.as_primitive::<Float64Type>().try_unary(narrow)?;
@@ -133,11 +201,12 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
             let moment = |day: i32| match day {
                 i32::MAX => Ok(i64::MAX),
                 i32::MIN => Ok(i64::MIN),
-                day => i64::from(day)
-                    .checked_mul(DAY_MICROS)
-                    .ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "date out of range for timestamp")),
+                day => i64::from(day).checked_mul(DAY_MICROS).ok_or_else(|| {
+                    Error::user(SqlState::DATETIME_OVERFLOW, "date out of range for timestamp")
+                }),
             };
-            let moments: TimestampMicrosecondArray = array.as_primitive::<Date32Type>().try_unary(moment)?;
+            let moments: TimestampMicrosecondArray =
+                array.as_primitive::<Date32Type>().try_unary(moment)?;
             Ok(Arc::new(moments.with_timezone_opt(zone.clone())))
         }
         (DataType::Timestamp(TimeUnit::Microsecond, _), DataType::Date32) => {
@@ -150,19 +219,30 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
             let days: Date32Array = array.as_primitive::<TimestampMicrosecondType>().unary(day);
             Ok(Arc::new(days))
         }
-        (DataType::Timestamp(TimeUnit::Microsecond, _), DataType::Time64(TimeUnit::Microsecond)) => {
-            let time = |moment: i64| (!matches!(moment, i64::MIN | i64::MAX)).then(|| moment.rem_euclid(DAY_MICROS));
-            Ok(Arc::new(array.as_primitive::<TimestampMicrosecondType>().unary_opt::<_, Time64MicrosecondType>(time)))
+        (
+            DataType::Timestamp(TimeUnit::Microsecond, _),
+            DataType::Time64(TimeUnit::Microsecond),
+        ) => {
+            let time = |moment: i64| {
+                (!matches!(moment, i64::MIN | i64::MAX)).then(|| moment.rem_euclid(DAY_MICROS))
+            };
+            Ok(Arc::new(
+                array
+                    .as_primitive::<TimestampMicrosecondType>()
+                    .unary_opt::<_, Time64MicrosecondType>(time),
+            ))
         }
         (DataType::Time64(_), DataType::Interval(_)) => {
             let times = strict(array, &DataType::Time64(TimeUnit::Microsecond))?;
-            let intervals: IntervalMonthDayNanoArray =
-                times.as_primitive::<Time64MicrosecondType>().unary(|t| IntervalMonthDayNano::new(0, 0, t * 1000));
+            let intervals: IntervalMonthDayNanoArray = times
+                .as_primitive::<Time64MicrosecondType>()
+                .unary(|t| IntervalMonthDayNano::new(0, 0, t * 1000));
             Ok(Arc::new(intervals))
         }
         (DataType::Interval(_), DataType::Time64(_)) => {
-            let times: Time64MicrosecondArray =
-                array.as_primitive::<IntervalMonthDayNanoType>().unary(|i| operators::time::move_time(0, i, true));
+            let times: Time64MicrosecondArray = array
+                .as_primitive::<IntervalMonthDayNanoType>()
+                .unary(|i| operators::time::move_time(0, i, true));
             strict(&(Arc::new(times) as ArrayRef), to)
         }
         _ => strict(array, to),
@@ -177,17 +257,24 @@ fn from_json(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         let json = Json(values.value(row));
         match json.kind() {
             _ if values.is_null(row) => Ok(None),
-            JsonKind::True | JsonKind::False if wanted == JsonKind::True => Ok(Some(if json.kind() == JsonKind::True { "t" } else { "f" })),
+            JsonKind::True | JsonKind::False if wanted == JsonKind::True => {
+                Ok(Some(if json.kind() == JsonKind::True { "t" } else { "f" }))
+            }
             JsonKind::Number if wanted == JsonKind::Number => Ok(Some(json.text())),
             other => {
                 let kind = if other == JsonKind::Number { "numeric" } else { other.name() };
-                let message = format!("cannot cast jsonb {kind} to type {}", crate::functions::type_name(to));
+                let message =
+                    format!("cannot cast jsonb {kind} to type {}", crate::functions::type_name(to));
                 Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message))
             }
         }
     });
     let texts = texts.collect::<Result<Vec<_>>>()?;
-    if wanted == JsonKind::True { parse_column(to, &texts) } else { assign(&parse_column(&NUMERIC, &texts)?, to) }
+    if wanted == JsonKind::True {
+        parse_column(to, &texts)
+    } else {
+        assign(&parse_column(&NUMERIC, &texts)?, to)
+    }
 }
 
 /// [`assign`], with NULL for a value that does not fit.
@@ -205,7 +292,8 @@ fn spelling(texts: &TextColumn<'_>, row: usize) -> String {
 }
 
 pub(crate) fn strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
-    cast_with_options(array, to, &CastOptions { safe: false, ..CastOptions::default() }).map_err(from_arrow)
+    cast_with_options(array, to, &CastOptions { safe: false, ..CastOptions::default() })
+        .map_err(from_arrow)
 }
 
 #[cfg(test)]
@@ -222,7 +310,8 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_is_an_error() {
-        let decimal = |v, p, s| Decimal128Array::from(vec![v]).with_precision_and_scale(p, s).unwrap();
+        let decimal =
+            |v, p, s| Decimal128Array::from(vec![v]).with_precision_and_scale(p, s).unwrap();
         assert_eq!(one(StringArray::from(vec!["1x"]), &DataType::Int32), "22P02");
         assert_eq!(one(StringArray::from(vec![" 7 "]), &DataType::Int32), "7");
         assert_eq!(one(Int64Array::from(vec![3_000_000_000]), &DataType::Int32), "22003");
@@ -232,7 +321,11 @@ mod tests {
         assert_eq!(one(Float64Array::from(vec![f64::NAN]), &DataType::Int16), "22003");
         assert_eq!(one(Int64Array::from(vec![123]), &DataType::Decimal128(3, 1)), "22003");
         assert_eq!(one(BooleanArray::from(vec![true]), &DataType::Utf8), "true");
-        assert!(assign(&(Arc::new(Int64Array::from(vec![None])) as ArrayRef), &DataType::Int32).unwrap().is_null(0));
+        assert!(
+            assign(&(Arc::new(Int64Array::from(vec![None])) as ArrayRef), &DataType::Int32)
+                .unwrap()
+                .is_null(0)
+        );
     }
 
     #[test]

@@ -17,7 +17,8 @@ pub(crate) const SLOW_REGEX_STEPS: usize = 1 << 20;
 /// The product of two arguments' sizes. Many functions, such as `translate` and `@>`, compare all pairs of their elements.
 const SLOW_PAIRWISE_STEPS: usize = 1 << 26;
 /// Functions that commonly build a pattern, and whose result is about as long as their arguments.
-const PATTERN_BUILDERS: [&str; 7] = ["||", "concat", "lower", "upper", "btrim", "like_escape", "eddy_cast"];
+const PATTERN_BUILDERS: [&str; 7] =
+    ["||", "concat", "lower", "upper", "btrim", "like_escape", "eddy_cast"];
 /// Each row's pattern may have to be compiled.
 const MANY_PATTERNS: usize = 1024;
 
@@ -36,7 +37,9 @@ pub(crate) fn is_costly_call(args: &[ArrayRef], rows: usize) -> bool {
         total if total * total <= SLOW_PAIRWISE_STEPS || args.len() < 2 => false,
         _ => {
             // Functions of vectors take linear time.
-            let mut sizes = Vec::from_iter(args.iter().filter(|arg| !is_vector(arg.data_type())).map(longest_value_bytes));
+            let mut sizes = Vec::from_iter(
+                args.iter().filter(|arg| !is_vector(arg.data_type())).map(longest_value_bytes),
+            );
             sizes.sort_unstable();
             matches!(sizes[..], [.., second, first] if (first * second).saturating_mul(rows) > SLOW_PAIRWISE_STEPS)
         }
@@ -59,17 +62,27 @@ impl LikePatterns {
 
     pub fn may_be_slow(&self, batch: &RecordBatch) -> bool {
         !self.0.is_empty()
-            && (total_bytes(batch.columns()) > LARGE_INPUT_BYTES || self.0.iter().any(|pattern| may_be_costly(pattern.as_ref(), batch)))
+            && (total_bytes(batch.columns()) > LARGE_INPUT_BYTES
+                || self.0.iter().any(|pattern| may_be_costly(pattern.as_ref(), batch)))
     }
 }
 
 fn may_be_costly(pattern: &dyn PhysicalExpr, batch: &RecordBatch) -> bool {
     if let Some(literal) = pattern.downcast_ref::<Literal>() {
-        return literal.value().try_as_str().flatten().is_some_and(|text| text.len() > LONG_PATTERN_BYTES);
+        return literal
+            .value()
+            .try_as_str()
+            .flatten()
+            .is_some_and(|text| text.len() > LONG_PATTERN_BYTES);
     }
-    let Some(texts) = pattern.downcast_ref::<Column>().and_then(|column| batch.columns().get(column.index())) else {
-        let may_grow = pattern.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| !PATTERN_BUILDERS.contains(&sql_name(call.fun())));
-        return may_grow || pattern.children().into_iter().any(|part| may_be_costly(part.as_ref(), batch));
+    let Some(texts) =
+        pattern.downcast_ref::<Column>().and_then(|column| batch.columns().get(column.index()))
+    else {
+        let may_grow = pattern
+            .downcast_ref::<ScalarFunctionExpr>()
+            .is_some_and(|call| !PATTERN_BUILDERS.contains(&sql_name(call.fun())));
+        return may_grow
+            || pattern.children().into_iter().any(|part| may_be_costly(part.as_ref(), batch));
     };
     texts.len() > MANY_PATTERNS || longest_value_bytes(texts) > LONG_PATTERN_BYTES
 }

@@ -24,7 +24,14 @@ pub struct RelationSource {
 impl RelationSource {
     /// A relation as it is now. Its key is not declared: DataFusion derives wrong dependencies from it under outer joins and grouping sets.
     pub fn new(relation: ObjectId, schema: SchemaRef) -> Self {
-        RelationSource { relation, schema, as_of: None, is_lookup: false, skips_locked: false, is_history: false }
+        RelationSource {
+            relation,
+            schema,
+            as_of: None,
+            is_lookup: false,
+            skips_locked: false,
+            is_history: false,
+        }
     }
 }
 

@@ -12,7 +12,8 @@ use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{
-    Cast, ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+    Cast, ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
+    Signature, Volatility,
 };
 use datafusion::scalar::ScalarValue;
 use eddyline_types::sql_types::is_scalar_struct;
@@ -21,8 +22,9 @@ use eddyline_types::vector::is_vector;
 use eddyline_types::{Error, SqlState};
 use std::sync::{Arc, LazyLock};
 
-static CAST: LazyLock<Arc<ScalarUDF>> =
-    LazyLock::new(|| Arc::new(ScalarUDF::from(CastFunction { signature: Signature::any(2, Volatility::Immutable) })));
+static CAST: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    Arc::new(ScalarUDF::from(CastFunction { signature: Signature::any(2, Volatility::Immutable) }))
+});
 
 /// The function `eddy_cast`.
 pub fn function() -> Arc<ScalarUDF> {
@@ -36,7 +38,10 @@ pub fn cast(expr: Expr, from: &DataType, to: &DataType) -> Result<Expr> {
     }
     if !is_castable(from, to) {
         let message = format!("cannot cast type {} to {}", type_name(from), type_name(to));
-        return Err(DataFusionError::External(Box::new(Error::user(SqlState::CANNOT_COERCE, message))));
+        return Err(DataFusionError::External(Box::new(Error::user(
+            SqlState::CANNOT_COERCE,
+            message,
+        ))));
     }
     if let Expr::Literal(value, metadata) = &expr {
         return Ok(Expr::Literal(constant(value, to)?, metadata.clone()));
@@ -45,8 +50,11 @@ pub fn cast(expr: Expr, from: &DataType, to: &DataType) -> Result<Expr> {
         return Ok(Expr::Cast(Cast::new(Box::new(expr), to.clone())));
     }
     // A float holds few decimal digits exactly. Longer numbers would be rounded twice.
-    let is_long =
-        matches!((from, to), (DataType::Decimal128(16.., 1..), DataType::Float64) | (DataType::Decimal128(16.., _), DataType::Float32));
+    let is_long = matches!(
+        (from, to),
+        (DataType::Decimal128(16.., 1..), DataType::Float64)
+            | (DataType::Decimal128(16.., _), DataType::Float32)
+    );
     opaque(if is_long { opaque(expr, &NUMERIC)? } else { expr }, to)
 }
 
@@ -66,21 +74,38 @@ fn is_castable(from: &DataType, to: &DataType) -> bool {
         return is_castable(from.data_type(), to.data_type());
     }
     if is_scalar_struct(from) || is_scalar_struct(to) {
-        return SqlType::of(from) == SqlType::of(to) || from.is_null() || is_text(from) || is_text(to);
+        return SqlType::of(from) == SqlType::of(to)
+            || from.is_null()
+            || is_text(from)
+            || is_text(to);
     }
     if let (DataType::Struct(from), DataType::Struct(to)) = (from, to) {
-        return from.len() == to.len() && from.iter().zip(to).all(|(from, to)| is_castable(from.data_type(), to.data_type()));
+        return from.len() == to.len()
+            && from.iter().zip(to).all(|(from, to)| is_castable(from.data_type(), to.data_type()));
     }
-    if [from, to].into_iter().any(is_vector) && [from, to].into_iter().any(|of| matches!(of, DataType::List(_))) {
+    if [from, to].into_iter().any(is_vector)
+        && [from, to].into_iter().any(|of| matches!(of, DataType::List(_)))
+    {
         return is_assignable(from, to, false);
     }
     let (a, b) = match (ArgType::of(from), ArgType::of(to)) {
         (Some(a), Some(b)) => (a, b),
-        (Some(scalar), None) | (None, Some(scalar)) => return scalar == ArgType::Text || !(from.is_nested() || to.is_nested()),
+        (Some(scalar), None) | (None, Some(scalar)) => {
+            return scalar == ArgType::Text || !(from.is_nested() || to.is_nested());
+        }
         (None, None) => return true,
     };
-    let is_number =
-        |t: ArgType| matches!(t, ArgType::Int2 | ArgType::Int4 | ArgType::Int8 | ArgType::Float4 | ArgType::Float8 | ArgType::Numeric);
+    let is_number = |t: ArgType| {
+        matches!(
+            t,
+            ArgType::Int2
+                | ArgType::Int4
+                | ArgType::Int8
+                | ArgType::Float4
+                | ArgType::Float8
+                | ArgType::Numeric
+        )
+    };
     match (a, b) {
         _ if a == b || a == ArgType::Text || b == ArgType::Text => true,
         (ArgType::Int4, ArgType::Bool)
@@ -89,8 +114,11 @@ fn is_castable(from: &DataType, to: &DataType) -> bool {
         | (ArgType::HalfVector, ArgType::Vector)
         | (ArgType::Inet, ArgType::Cidr)
         | (ArgType::Cidr, ArgType::Inet) => true,
-        (ArgType::Jsonb | ArgType::JsonText, to) => is_number(to) || matches!(to, ArgType::Bool | ArgType::Jsonb | ArgType::JsonText),
-        (ArgType::Time | ArgType::Timestamptz, ArgType::TimeTz) | (ArgType::TimeTz, ArgType::Time) => true,
+        (ArgType::Jsonb | ArgType::JsonText, to) => {
+            is_number(to) || matches!(to, ArgType::Bool | ArgType::Jsonb | ArgType::JsonText)
+        }
+        (ArgType::Time | ArgType::Timestamptz, ArgType::TimeTz)
+        | (ArgType::TimeTz, ArgType::Time) => true,
         (ArgType::Date, to) => matches!(to, ArgType::Timestamp | ArgType::Timestamptz),
         (ArgType::Timestamp | ArgType::Timestamptz, to) => {
             matches!(to, ArgType::Date | ArgType::Time | ArgType::Timestamp | ArgType::Timestamptz)
@@ -111,7 +139,8 @@ pub fn constant(value: &ScalarValue, to: &DataType) -> Result<ScalarValue> {
     if value.is_null() {
         return ScalarValue::try_from(to);
     }
-    let array = assign(&value.to_array()?, to).map_err(|e| DataFusionError::External(Box::new(e)))?;
+    let array =
+        assign(&value.to_array()?, to).map_err(|e| DataFusionError::External(Box::new(e)))?;
     ScalarValue::try_from_array(&array, 0)
 }
 
@@ -132,7 +161,9 @@ fn is_lossless(from: &DataType, to: &DataType) -> bool {
     *from == DataType::Null
         || (is_exact(from)
             && is_exact(to)
-            && if from.is_integer() { comparison_type(from, to) } else { common_type(from, to) }.as_ref() == Some(to))
+            && if from.is_integer() { comparison_type(from, to) } else { common_type(from, to) }
+                .as_ref()
+                == Some(to))
         || matches!((from, to), (DataType::Float32, DataType::Float64))
 }
 
@@ -152,7 +183,9 @@ impl ScalarUDFImpl for CastFunction {
     }
 
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
-        let named = |value: &Expr, to: &DataType| format!("CAST({} AS {})", value.schema_name(), crate::pg_types::name(to));
+        let named = |value: &Expr, to: &DataType| {
+            format!("CAST({} AS {})", value.schema_name(), crate::pg_types::name(to))
+        };
         match args {
             [value, Expr::Literal(sample, _)] => Ok(named(value, &sample.data_type())),
             // The form that the front end produces before type resolution.
@@ -173,8 +206,11 @@ impl ScalarUDFImpl for CastFunction {
         match args.arg_fields {
             [value, sample] => {
                 // An infinite timestamp has no time of day.
-                let is_nullable = value.is_nullable() || matches!(sample.data_type(), DataType::Time64(_));
-                Ok(Arc::new(sample.as_ref().clone().with_name(self.name()).with_nullable(is_nullable)))
+                let is_nullable =
+                    value.is_nullable() || matches!(sample.data_type(), DataType::Time64(_));
+                Ok(Arc::new(
+                    sample.as_ref().clone().with_name(self.name()).with_nullable(is_nullable),
+                ))
             }
             _ => Err(wrong_call()),
         }
@@ -184,10 +220,12 @@ impl ScalarUDFImpl for CastFunction {
         let to = args.return_field.data_type();
         match args.args.first() {
             Some(ColumnarValue::Scalar(value)) => Ok(ColumnarValue::Scalar(constant(value, to)?)),
-            Some(ColumnarValue::Array(array)) if array.is_empty() => Ok(ColumnarValue::Array(new_empty_array(to))),
-            Some(ColumnarValue::Array(array)) => {
-                Ok(ColumnarValue::Array(assign(array, to).map_err(|e| DataFusionError::External(Box::new(e)))?))
+            Some(ColumnarValue::Array(array)) if array.is_empty() => {
+                Ok(ColumnarValue::Array(new_empty_array(to)))
             }
+            Some(ColumnarValue::Array(array)) => Ok(ColumnarValue::Array(
+                assign(array, to).map_err(|e| DataFusionError::External(Box::new(e)))?,
+            )),
             None => Err(wrong_call()),
         }
     }
@@ -205,13 +243,19 @@ mod tests {
     fn there_and_back(text: &str, to: &DataType) -> String {
         let constant = cast(lit(text), &DataType::Utf8, to).unwrap();
         let schema = arrow::datatypes::Schema::new(vec![Field::new("s", DataType::Utf8, true)]);
-        let batch = arrow::array::RecordBatch::try_new(Arc::new(schema.clone()), vec![Arc::new(StringArray::from(vec![text]))]).unwrap();
+        let batch = arrow::array::RecordBatch::try_new(
+            Arc::new(schema.clone()),
+            vec![Arc::new(StringArray::from(vec![text]))],
+        )
+        .unwrap();
         let column = cast(col("s"), &DataType::Utf8, to).unwrap();
         let printed: Vec<String> = [constant, column]
             .into_iter()
             .map(|expr| {
                 let print = cast(expr, to, &DataType::Utf8).unwrap();
-                let bytes = crate::encode::encode(&print, &DFSchema::try_from(schema.clone()).unwrap()).unwrap();
+                let bytes =
+                    crate::encode::encode(&print, &DFSchema::try_from(schema.clone()).unwrap())
+                        .unwrap();
                 let compiled = crate::compiled::CompiledExpr::compile(&bytes, &schema).unwrap();
                 let mut errors = Vec::new();
                 let array = compiled.evaluate(&batch, &mut errors).unwrap();
@@ -234,7 +278,11 @@ mod tests {
             ("1.50", NUMERIC, "1.50"),
             ("05:00:00", DataType::Interval(IntervalUnit::MonthDayNano), "05:00:00"),
             ("2024-01-01 10:00", DataType::Timestamp(micros, None), "2024-01-01 10:00:00"),
-            ("2024-01-01 10:00:00.5+02", DataType::Timestamp(micros, Some("UTC".into())), "2024-01-01 08:00:00.5+00"),
+            (
+                "2024-01-01 10:00:00.5+02",
+                DataType::Timestamp(micros, Some("UTC".into())),
+                "2024-01-01 08:00:00.5+00",
+            ),
             (" infinity ", DataType::Float64, "Infinity"),
             ("yes", DataType::Boolean, "true"),
             (" 7 ", DataType::Int16, "7"),

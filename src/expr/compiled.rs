@@ -58,14 +58,25 @@ enum CompiledForm {
 
 /// Replaces the functions that DataFusion leaves to its optimizer: `coalesce`, and `now`, which becomes the transaction's time.
 pub fn executable(expr: Expr) -> datafusion::common::Result<Expr> {
-    let now =
-        LazyCell::new(|| ScalarValue::TimestampMicrosecond(Some(clock::StatementTime::current().transaction as i64), Some("UTC".into())));
+    let now = LazyCell::new(|| {
+        ScalarValue::TimestampMicrosecond(
+            Some(clock::StatementTime::current().transaction as i64),
+            Some("UTC".into()),
+        )
+    });
     let replaced = expr.map_up(|expr| {
         Ok(match expr {
-            Expr::ScalarFunction(call) if call.func.name() == "now" => Transformed::yes(Expr::Literal(now.clone(), None)),
-            Expr::ScalarFunction(mut call) if call.func.name() == "coalesce" && call.args.len() > 1 => {
+            Expr::ScalarFunction(call) if call.func.name() == "now" => {
+                Transformed::yes(Expr::Literal(now.clone(), None))
+            }
+            Expr::ScalarFunction(mut call)
+                if call.func.name() == "coalesce" && call.args.len() > 1 =>
+            {
                 let last = call.args.pop().map(Box::new);
-                let branches = call.args.into_iter().map(|value| (Box::new(value.clone().is_not_null()), Box::new(value)));
+                let branches = call
+                    .args
+                    .into_iter()
+                    .map(|value| (Box::new(value.clone().is_not_null()), Box::new(value)));
                 Transformed::yes(Expr::Case(Case::new(None, branches.collect(), last)))
             }
             other => Transformed::no(other),
@@ -80,13 +91,18 @@ fn with_nan(expr: Expr, input: &Schema) -> Result<Expr> {
         return Ok(expr);
     }
     let schema = positional_schema(input)?;
-    let is_decimal = |operand: &Expr| matches!(operand.get_type(&schema), Ok(DataType::Decimal128(..)));
+    let is_decimal =
+        |operand: &Expr| matches!(operand.get_type(&schema), Ok(DataType::Decimal128(..)));
     let replaced = expr.map_up(|part| {
         Ok(match (part, crate::functions::find("eddy_numeric_negate")) {
-            (Expr::Cast(cast), _) if !cast.field.data_type().is_integer() && is_decimal(&cast.expr) => {
+            (Expr::Cast(cast), _)
+                if !cast.field.data_type().is_integer() && is_decimal(&cast.expr) =>
+            {
                 Transformed::yes(crate::casts::opaque(*cast.expr, cast.field.data_type())?)
             }
-            (Expr::Negative(operand), Some(negate)) if is_decimal(&operand) => Transformed::yes(negate.call(vec![*operand])),
+            (Expr::Negative(operand), Some(negate)) if is_decimal(&operand) => {
+                Transformed::yes(negate.call(vec![*operand]))
+            }
             (other, _) => Transformed::no(other),
         })
     });
@@ -108,7 +124,8 @@ fn with_plain_text(expr: Expr, input: &Schema) -> Result<Expr> {
         return Ok(expr);
     }
     let replaced = expr.map_up(|mut part| {
-        let is_unresolved = matches!(part, Expr::ScalarFunction(_)) && part.get_type(&schema).is_err();
+        let is_unresolved =
+            matches!(part, Expr::ScalarFunction(_)) && part.get_type(&schema).is_err();
         if is_unresolved && let Expr::ScalarFunction(call) = &mut part {
             call.args
                 .iter_mut()
@@ -130,7 +147,9 @@ pub fn into_column(value: ColumnarValue, rows: usize) -> Result<ArrayRef> {
     match value {
         ColumnarValue::Array(array) => memory::check().map(|()| array),
         ColumnarValue::Scalar(value) => {
-            memory::reserve(value.size().saturating_sub(size_of::<ScalarValue>()).saturating_mul(rows))?;
+            memory::reserve(
+                value.size().saturating_sub(size_of::<ScalarValue>()).saturating_mul(rows),
+            )?;
             value.to_array_of_size(rows).map_err(from_datafusion)
         }
     }
@@ -146,7 +165,9 @@ impl CompiledExpr {
     pub fn from_logical(expr: &Expr, input: &Schema) -> Result<Self> {
         let schema = positional_schema(input)?;
         let kind = match expr {
-            Expr::Column(c) => CompiledForm::Column(schema.index_of_column(c).map_err(from_datafusion)?),
+            Expr::Column(c) => {
+                CompiledForm::Column(schema.index_of_column(c).map_err(from_datafusion)?)
+            }
             Expr::Literal(value, _) => CompiledForm::Constant(value.clone()),
             other => {
                 let physical = create_physical_expr(
@@ -163,12 +184,18 @@ impl CompiledExpr {
         let data_type = match &kind {
             CompiledForm::Column(i) => input.field(*i).data_type().clone(),
             CompiledForm::Constant(value) => value.data_type(),
-            CompiledForm::Physical(p, _) => p.data_type(schema.as_arrow()).map_err(from_datafusion)?,
+            CompiledForm::Physical(p, _) => {
+                p.data_type(schema.as_arrow()).map_err(from_datafusion)?
+            }
         };
         let (constant_bytes, has_side_effects) = match &kind {
             CompiledForm::Column(_) => (0, false),
-            CompiledForm::Constant(value) => (value.size().saturating_sub(size_of::<ScalarValue>()), false),
-            CompiledForm::Physical(p, _) => (memory::repeated_constant_bytes(p.as_ref()), memory::has_side_effects(p.as_ref())),
+            CompiledForm::Constant(value) => {
+                (value.size().saturating_sub(size_of::<ScalarValue>()), false)
+            }
+            CompiledForm::Physical(p, _) => {
+                (memory::repeated_constant_bytes(p.as_ref()), memory::has_side_effects(p.as_ref()))
+            }
         };
         Ok(CompiledExpr { kind, data_type, constant_bytes, has_side_effects })
     }
@@ -229,16 +256,24 @@ impl CompiledExpr {
         memory::reserve(self.constant_bytes.saturating_mul(rows))?;
         let (physical, patterns) = match &self.kind {
             CompiledForm::Column(i) => return Ok(batch.column(*i).clone()),
-            CompiledForm::Constant(value) => return value.to_array_of_size(rows).map_err(from_datafusion),
+            CompiledForm::Constant(value) => {
+                return value.to_array_of_size(rows).map_err(from_datafusion);
+            }
             CompiledForm::Physical(physical, patterns) => (physical, patterns),
         };
         if rows == 0 {
             return Ok(arrow::array::new_empty_array(&self.data_type));
         }
-        let value = watchdog::block_in_place_if(|| patterns.may_be_slow(batch), || physical.evaluate(batch));
+        let value = watchdog::block_in_place_if(
+            || patterns.may_be_slow(batch),
+            || physical.evaluate(batch),
+        );
         let array = into_column(value.map_err(from_datafusion)?, rows)?;
         if array.len() != rows {
-            return Err(Error::internal(format!("an expression gave {} values for {rows} rows", array.len())));
+            return Err(Error::internal(format!(
+                "an expression gave {} values for {rows} rows",
+                array.len()
+            )));
         }
         if array.data_type() != &self.data_type {
             return Ok(arrow::compute::cast(&array, &self.data_type)?);
@@ -247,10 +282,21 @@ impl CompiledExpr {
     }
 
     /// Evaluates the halves of a batch that failed with `error`; `base` is its first row's position in the whole.
-    fn isolate(&self, batch: &RecordBatch, base: usize, error: Error, parts: &mut Vec<ArrayRef>, errors: &mut Vec<RowError>) -> Result<()> {
+    fn isolate(
+        &self,
+        batch: &RecordBatch,
+        base: usize,
+        error: Error,
+        parts: &mut Vec<ArrayRef>,
+        errors: &mut Vec<RowError>,
+    ) -> Result<()> {
         let rows = batch.num_rows();
         if rows == 1 {
-            errors.push(RowError { row: base, sqlstate: error.sqlstate().0.to_string(), message: error.message().to_string() });
+            errors.push(RowError {
+                row: base,
+                sqlstate: error.sqlstate().0.to_string(),
+                message: error.message().to_string(),
+            });
             parts.push(new_null_array(&self.data_type, 1));
             return Ok(());
         }
@@ -260,7 +306,9 @@ impl CompiledExpr {
             match self.evaluate_strict(&half) {
                 Ok(array) => parts.push(array),
                 // Depth is the logarithm of the batch's rows.
-                Err(e) if is_row_error(&e) => self.isolate(&half, base + offset, e, parts, errors)?,
+                Err(e) if is_row_error(&e) => {
+                    self.isolate(&half, base + offset, e, parts, errors)?
+                }
                 Err(e) => return Err(e),
             }
         }
@@ -286,7 +334,11 @@ mod tests {
         ]);
         RecordBatch::try_new(
             Arc::new(schema),
-            vec![Arc::new(Int64Array::from(a)), Arc::new(Int64Array::from(b)), Arc::new(StringArray::from(s))],
+            vec![
+                Arc::new(Int64Array::from(a)),
+                Arc::new(Int64Array::from(b)),
+                Arc::new(StringArray::from(s)),
+            ],
         )
         .unwrap()
     }
@@ -305,16 +357,28 @@ mod tests {
             let values = compile(expr, &batch).evaluate_strict(&batch).unwrap();
             arrow::util::display::array_value_to_string(&values, 0).unwrap()
         };
-        for (name, start) in
-            [("md5", "90015098"), ("sha224", "23097d22"), ("sha256", "ba7816bf"), ("sha384", "cb00753f"), ("sha512", "ddaf35a1")]
-        {
+        for (name, start) in [
+            ("md5", "90015098"),
+            ("sha224", "23097d22"),
+            ("sha256", "ba7816bf"),
+            ("sha384", "cb00753f"),
+            ("sha512", "ddaf35a1"),
+        ] {
             for of in [DataType::Utf8, DataType::Utf8View, DataType::Binary] {
                 let argument = cast(col("s"), of.clone());
-                assert!(shown(call(name, vec![argument.clone()])).starts_with(start), "{name}({of})");
-                assert!(shown(call("digest", vec![argument, lit(name)])).starts_with(start), "digest({of}, {name})");
+                assert!(
+                    shown(call(name, vec![argument.clone()])).starts_with(start),
+                    "{name}({of})"
+                );
+                assert!(
+                    shown(call("digest", vec![argument, lit(name)])).starts_with(start),
+                    "digest({of}, {name})"
+                );
             }
         }
-        for (name, start) in [("blake2b", "ba80a53f"), ("blake2s", "508c5e8c"), ("blake3", "6437b3ac")] {
+        for (name, start) in
+            [("blake2b", "ba80a53f"), ("blake2s", "508c5e8c"), ("blake3", "6437b3ac")]
+        {
             assert!(shown(call("digest", vec![col("s"), lit(name)])).starts_with(start), "{name}");
         }
     }
@@ -323,7 +387,8 @@ mod tests {
     fn results_keep_the_type_that_a_plan_was_made_with() {
         let batch = batch(vec![Some(1), None], vec![Some(2), Some(3)], vec![None, None]);
         for data_type in [DataType::Utf8View, DataType::Utf8] {
-            let expr = compile(cast(col("a") + lit(1i64), DataType::Utf8), &batch).with_result_type(&data_type);
+            let expr = compile(cast(col("a") + lit(1i64), DataType::Utf8), &batch)
+                .with_result_type(&data_type);
             assert_eq!(expr.evaluate_strict(&batch).unwrap().data_type(), &data_type);
             assert_eq!(expr.evaluate_strict(&batch.slice(0, 0)).unwrap().data_type(), &data_type);
         }
@@ -360,7 +425,11 @@ mod tests {
 
     #[test]
     fn failures_say_what_postgres_says() {
-        let batch = batch(vec![Some(i64::MAX), Some(3_000_000_000)], vec![Some(1), Some(0)], vec![Some("12"), Some("abc")]);
+        let batch = batch(
+            vec![Some(i64::MAX), Some(3_000_000_000)],
+            vec![Some(1), Some(0)],
+            vec![Some("12"), Some("abc")],
+        );
         let check = |expr: Expr, row: usize, sqlstate: &str, message: &str| {
             let mut errors = Vec::new();
             compile(expr, &batch).evaluate(&batch, &mut errors).unwrap();
@@ -370,7 +439,12 @@ mod tests {
         check(Arithmetic::Add.call(col("a"), col("b")), 0, "22003", "bigint out of range");
         check(Arithmetic::Multiply.call(col("a"), lit(2i64)), 0, "22003", "bigint out of range");
         check(Arithmetic::Modulo.call(col("a"), col("b")), 1, "22012", "division by zero");
-        check(cast(col("s"), DataType::Int64), 1, "22P02", "invalid input syntax for type bigint: \"abc\"");
+        check(
+            cast(col("s"), DataType::Int64),
+            1,
+            "22P02",
+            "invalid input syntax for type bigint: \"abc\"",
+        );
         check(cast(col("a"), DataType::Int32), 1, "22003", "integer out of range");
         check(
             cast(col("s"), DataType::Timestamp(arrow::datatypes::TimeUnit::Microsecond, None)),
@@ -378,8 +452,18 @@ mod tests {
             "22007",
             "invalid input syntax for type timestamp: \"abc\"",
         );
-        check(cast(col("s"), DataType::Boolean), 1, "22P02", "invalid input syntax for type boolean: \"abc\"");
-        check(cast(col("s"), DataType::Decimal128(10, 2)), 1, "22P02", "invalid input syntax for type numeric: \"abc\"");
+        check(
+            cast(col("s"), DataType::Boolean),
+            1,
+            "22P02",
+            "invalid input syntax for type boolean: \"abc\"",
+        );
+        check(
+            cast(col("s"), DataType::Decimal128(10, 2)),
+            1,
+            "22P02",
+            "invalid input syntax for type numeric: \"abc\"",
+        );
         check(cast(col("a"), DataType::Decimal128(5, 2)), 0, "22003", "numeric field overflow");
     }
 
@@ -387,7 +471,10 @@ mod tests {
     fn malformed_bytes_are_corruption() {
         let schema = Schema::empty();
         for bytes in [&[][..], &[9, 1, 2], &[1, 255, 255, 255]] {
-            assert_eq!(CompiledExpr::compile(bytes, &schema).unwrap_err().kind(), eddyline_types::ErrorKind::Corruption);
+            assert_eq!(
+                CompiledExpr::compile(bytes, &schema).unwrap_err().kind(),
+                eddyline_types::ErrorKind::Corruption
+            );
         }
     }
 }

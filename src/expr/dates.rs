@@ -2,11 +2,20 @@
 
 use crate::assignment::assign;
 use crate::pg_types::{self, TIMESTAMP, timestamptz};
-use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array, IntervalMonthDayNanoArray, TimestampMicrosecondArray};
-use arrow::datatypes::{DataType, Field, FieldRef, IntervalMonthDayNano, IntervalMonthDayNanoType, TimestampMicrosecondType};
+use arrow::array::{
+    Array, ArrayRef, AsArray, Decimal128Array, Float64Array, IntervalMonthDayNanoArray,
+    TimestampMicrosecondArray,
+};
+use arrow::datatypes::{
+    DataType, Field, FieldRef, IntervalMonthDayNano, IntervalMonthDayNanoType,
+    TimestampMicrosecondType,
+};
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
-use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    Volatility,
+};
 use datafusion::scalar::ScalarValue;
 use eddyline_types::numeric::{self, NUMERIC, Numeric, Rounding};
 use eddyline_types::time_parse::{days_from_civil, unit};
@@ -21,7 +30,13 @@ const DAY: i64 = 86_400 * SECOND;
 
 /// All functions of this module.
 pub fn all() -> Vec<Arc<ScalarUDF>> {
-    let function = |name, kind| Arc::new(ScalarUDF::from(DateFunction { name, kind, signature: Signature::any(2, Volatility::Immutable) }));
+    let function = |name, kind| {
+        Arc::new(ScalarUDF::from(DateFunction {
+            name,
+            kind,
+            signature: Signature::any(2, Volatility::Immutable),
+        }))
+    };
     vec![
         function("eddy_extract", DateFunctionKind::Extract),
         function("eddy_numeric_extract", DateFunctionKind::ExtractNumeric),
@@ -70,14 +85,22 @@ impl DateFunction {
     fn unknown(&self, types: &[DataType]) -> DataFusionError {
         let types: Vec<String> = types.iter().map(pg_types::name).collect();
         let name = self.name.trim_start_matches("eddy_").trim_start_matches("numeric_");
-        external(Error::user(SqlState::UNDEFINED_FUNCTION, format!("function {name}({}) does not exist", types.join(", "))))
+        external(Error::user(
+            SqlState::UNDEFINED_FUNCTION,
+            format!("function {name}({}) does not exist", types.join(", ")),
+        ))
     }
 
     fn result(&self, types: &[DataType], first: Option<&ScalarValue>) -> Result<DataType> {
         let Some(of) = types.get(1) else { return Err(self.unknown(types)) };
         let is_time = matches!(
             of,
-            DataType::Date32 | DataType::Timestamp(..) | DataType::Interval(_) | DataType::Time64(_) | DataType::Null | &TIMETZ
+            DataType::Date32
+                | DataType::Timestamp(..)
+                | DataType::Interval(_)
+                | DataType::Time64(_)
+                | DataType::Null
+                | &TIMETZ
         );
         match self.kind {
             DateFunctionKind::Zone => match of {
@@ -98,7 +121,9 @@ impl DateFunction {
                 let field = first.and_then(text).unwrap_or_default();
                 Ok(DataType::Decimal128(38, extracted_scale(&field, of)))
             }
-            DateFunctionKind::Part | DateFunctionKind::Extract | DateFunctionKind::ExtractNumeric => Err(self.unknown(types)),
+            DateFunctionKind::Part
+            | DateFunctionKind::Extract
+            | DateFunctionKind::ExtractNumeric => Err(self.unknown(types)),
         }
     }
 }
@@ -134,7 +159,8 @@ impl ScalarUDFImpl for DateFunction {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let [names, values] = args.args.as_slice() else { return Err(self.unknown(&[])) };
-        let constant = matches!((names, values), (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)));
+        let constant =
+            matches!((names, values), (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)));
         let rows = if constant { 1 } else { args.number_rows };
         let of = values.data_type();
         let values = values.to_array(rows)?;
@@ -145,9 +171,15 @@ impl ScalarUDFImpl for DateFunction {
                 names.as_string::<i32>().iter().map(|n| n.map(lower_unit)).collect()
             }
         };
-        let name = |row: usize| if names.len() == 1 { names[0].as_deref() } else { names[row].as_deref() };
-        let array = self.compute(&of, &values, &name, args.return_field.data_type()).map_err(external)?;
-        if constant { Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?)) } else { Ok(ColumnarValue::Array(array)) }
+        let name =
+            |row: usize| if names.len() == 1 { names[0].as_deref() } else { names[row].as_deref() };
+        let array =
+            self.compute(&of, &values, &name, args.return_field.data_type()).map_err(external)?;
+        if constant {
+            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?))
+        } else {
+            Ok(ColumnarValue::Array(array))
+        }
     }
 }
 
@@ -163,7 +195,10 @@ impl DateFunction {
         let numbers = |millionths: &dyn Fn(usize) -> Result<Option<i128>, Error>| match self.kind {
             DateFunctionKind::ExtractNumeric => {
                 let value = |row: usize| {
-                    millionths(row)?.zip(name(row)).map(|(value, field)| extracted(value, extracted_scale(field, of))).transpose()
+                    millionths(row)?
+                        .zip(name(row))
+                        .map(|(value, field)| extracted(value, extracted_scale(field, of)))
+                        .transpose()
                 };
                 numeric::collect((0..rows).map(value), to)
             }
@@ -179,49 +214,90 @@ impl DateFunction {
         }
         let is_interval = matches!(of, DataType::Interval(_) | DataType::Time64(_));
         if is_interval {
-            let values = assign(values, &DataType::Interval(arrow::datatypes::IntervalUnit::MonthDayNano))?;
+            let values =
+                assign(values, &DataType::Interval(arrow::datatypes::IntervalUnit::MonthDayNano))?;
             let values = values.as_primitive::<IntervalMonthDayNanoType>();
-            let each = |row: usize| name(row).filter(|_| values.is_valid(row)).map(|n| (n, values.value(row)));
+            let each = |row: usize| {
+                name(row).filter(|_| values.is_valid(row)).map(|n| (n, values.value(row)))
+            };
             if self.kind == DateFunctionKind::Trunc {
-                let cut = (0..rows).map(|row| each(row).map(|(n, v)| trunc_interval(n, v)).transpose());
+                let cut =
+                    (0..rows).map(|row| each(row).map(|(n, v)| trunc_interval(n, v)).transpose());
                 return Ok(Arc::new(cut.collect::<Result<IntervalMonthDayNanoArray, Error>>()?));
             }
             return numbers(&|row| each(row).map(|(n, v)| interval_part(n, v)).transpose());
         }
         let values = assign(values, &TIMESTAMP)?;
         let values = values.as_primitive::<TimestampMicrosecondType>();
-        let each = |row: usize| name(row).filter(|_| values.is_valid(row)).map(|n| (n, values.value(row)));
+        let each =
+            |row: usize| name(row).filter(|_| values.is_valid(row)).map(|n| (n, values.value(row)));
         match self.kind {
-            DateFunctionKind::Part | DateFunctionKind::Extract | DateFunctionKind::ExtractNumeric => {
-                let zone = if let DataType::Timestamp(_, Some(name)) = of { Zone::named(name)? } else { Zone::UTC };
-                if *to == NUMERIC && *of != DataType::Date32 && (0..rows).all(|row| name(row) == Some("julian")) {
-                    return numeric::collect(values.iter().map(|instant| instant.map(|instant| julian_day(zone, instant)).transpose()), to);
+            DateFunctionKind::Part
+            | DateFunctionKind::Extract
+            | DateFunctionKind::ExtractNumeric => {
+                let zone = if let DataType::Timestamp(_, Some(name)) = of {
+                    Zone::named(name)?
+                } else {
+                    Zone::UTC
+                };
+                if *to == NUMERIC
+                    && *of != DataType::Date32
+                    && (0..rows).all(|row| name(row) == Some("julian"))
+                {
+                    return numeric::collect(
+                        values.iter().map(|instant| {
+                            instant.map(|instant| julian_day(zone, instant)).transpose()
+                        }),
+                        to,
+                    );
                 }
-                numbers(&|row| each(row).map_or(Ok(None), |(field, instant)| part_in(zone, field, instant)))
+                numbers(&|row| {
+                    each(row).map_or(Ok(None), |(field, instant)| part_in(zone, field, instant))
+                })
             }
             DateFunctionKind::Trunc => {
                 let cut = (0..rows).map(|row| each(row).map(|(n, v)| trunc(n, v)).transpose());
-                Ok(Arc::new(cut.collect::<Result<TimestampMicrosecondArray, Error>>()?.with_data_type(to.clone())))
+                Ok(Arc::new(
+                    cut.collect::<Result<TimestampMicrosecondArray, Error>>()?
+                        .with_data_type(to.clone()),
+                ))
             }
             DateFunctionKind::Zone => {
                 let to_local = matches!(of, DataType::Timestamp(_, Some(_)) | DataType::Date32);
-                let moved = (0..rows).map(|row| each(row).map(|(zone, v)| change_zone(zone, v, to_local)).transpose());
-                Ok(Arc::new(moved.collect::<Result<TimestampMicrosecondArray, Error>>()?.with_data_type(to.clone())))
+                let moved = (0..rows).map(|row| {
+                    each(row).map(|(zone, v)| change_zone(zone, v, to_local)).transpose()
+                });
+                Ok(Arc::new(
+                    moved
+                        .collect::<Result<TimestampMicrosecondArray, Error>>()?
+                        .with_data_type(to.clone()),
+                ))
             }
         }
     }
 
     /// Millionths as doubles or decimals.
-    fn numbers(&self, rows: usize, to: &DataType, millionths: impl Fn(usize) -> Result<Option<i128>, Error>) -> Result<ArrayRef, Error> {
+    fn numbers(
+        &self,
+        rows: usize,
+        to: &DataType,
+        millionths: impl Fn(usize) -> Result<Option<i128>, Error>,
+    ) -> Result<ArrayRef, Error> {
         let all = (0..rows).map(millionths).collect::<Result<Vec<_>, _>>()?;
         Ok(match to {
             DataType::Decimal128(_, scale) => {
                 if all.iter().any(|value| matches!(*value, Some(i128::MIN | i128::MAX))) {
-                    let error = Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "extract() of an infinite column value is not supported");
+                    let error = Error::user(
+                        SqlState::NUMERIC_OUT_OF_RANGE,
+                        "extract() of an infinite column value is not supported",
+                    );
                     return Err(error.with_hint("Use date_part(), which returns double precision."));
                 }
                 let unit = 10i128.pow(6 - *scale as u32);
-                Arc::new(Decimal128Array::from_iter(all.into_iter().map(|v| v.map(|v| v / unit))).with_data_type(to.clone()))
+                Arc::new(
+                    Decimal128Array::from_iter(all.into_iter().map(|v| v.map(|v| v / unit)))
+                        .with_data_type(to.clone()),
+                )
             }
             _ => Arc::new(Float64Array::from_iter(all.into_iter().map(|v| v.map(from_millionths)))),
         })
@@ -239,7 +315,11 @@ fn extracted(value: i128, scale: i8) -> Result<Numeric, Error> {
 
 fn julian_day(zone: Zone, instant: i64) -> Result<Numeric, Error> {
     let day = extracted(part_in(zone, "julian", instant)?.unwrap_or_default(), 0)?;
-    if day.is_finite() { day.add(&Numeric::from(zone.to_local(instant).rem_euclid(DAY)).divide(&DAY.into())?) } else { Ok(day) }
+    if day.is_finite() {
+        day.add(&Numeric::from(zone.to_local(instant).rem_euclid(DAY)).divide(&DAY.into())?)
+    } else {
+        Ok(day)
+    }
 }
 
 /// In millionths.
@@ -251,12 +331,17 @@ fn zoned_time_part(field: &str, time: ZonedTime) -> Result<i128, Error> {
         "epoch" | "timezone" | "timezone_hour" | "timezone_minute" => {
             Ok(part_in(Zone::Fixed(time.offset), field, time.utc())?.unwrap_or_default())
         }
-        _ => Err(Error::unsupported(format!("unit \"{field}\" not supported for type time with time zone"))),
+        _ => Err(Error::unsupported(format!(
+            "unit \"{field}\" not supported for type time with time zone"
+        ))),
     }
 }
 
 fn unknown_field(field: &str) -> Error {
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("unit \"{field}\" not recognized for type timestamp"))
+    Error::user(
+        SqlState::INVALID_PARAMETER_VALUE,
+        format!("unit \"{field}\" not recognized for type timestamp"),
+    )
 }
 
 fn first_day(year: i64) -> i64 {
@@ -282,13 +367,20 @@ fn shown_year(year: i64) -> i64 {
 }
 
 fn from_millionths(value: i128) -> f64 {
-    if matches!(value, i128::MIN | i128::MAX) { f64::INFINITY.copysign(value as f64) } else { value as f64 / 1e6 }
+    if matches!(value, i128::MIN | i128::MAX) {
+        f64::INFINITY.copysign(value as f64)
+    } else {
+        value as f64 / 1e6
+    }
 }
 
 /// A field of an instant in a zone, in millionths. Of an infinity, monotonic fields are infinite and cyclic ones NULL.
 fn part_in(zone: Zone, field: &str, instant: i64) -> Result<Option<i128>, Error> {
     if matches!(instant, i64::MIN | i64::MAX) {
-        let is_monotonic = matches!(field, "epoch" | "julian" | "year" | "isoyear" | "decade" | "century" | "millennium");
+        let is_monotonic = matches!(
+            field,
+            "epoch" | "julian" | "year" | "isoyear" | "decade" | "century" | "millennium"
+        );
         return Ok(is_monotonic.then_some(if instant < 0 { i128::MIN } else { i128::MAX }));
     }
     let offset = || i128::from(zone.offset_at(instant));
@@ -305,7 +397,8 @@ fn part_in(zone: Zone, field: &str, instant: i64) -> Result<Option<i128>, Error>
 fn part(field: &str, micros: i64) -> Result<i128, Error> {
     let (days, time) = (micros.div_euclid(DAY), micros.rem_euclid(DAY));
     let (year, month, day) = civil_from_days(days);
-    let group = |size: i64| if year > 0 { (year + size - 1) / size } else { -((size - year) / size) };
+    let group =
+        |size: i64| if year > 0 { (year + size - 1) / size } else { -((size - year) / size) };
     let whole = match field {
         "microsecond" => time % (60 * SECOND),
         "millisecond" => return Ok(i128::from(time % (60 * SECOND)) * 1000),
@@ -325,7 +418,10 @@ fn part(field: &str, micros: i64) -> Result<i128, Error> {
         "doy" => days - first_day(year) + 1,
         "week" => (days - iso_year(days).1) / 7 + 1,
         "isoyear" => shown_year(iso_year(days).0),
-        "julian" => return Ok(i128::from(days + 2_440_588) * 1_000_000 + i128::from(time) * 1_000_000 / i128::from(DAY)),
+        "julian" => {
+            return Ok(i128::from(days + 2_440_588) * 1_000_000
+                + i128::from(time) * 1_000_000 / i128::from(DAY));
+        }
         other => return Err(unknown_field(other)),
     };
     Ok(i128::from(whole) * 1_000_000)
@@ -348,7 +444,9 @@ fn interval_part(field: &str, value: IntervalMonthDayNano) -> Result<i128, Error
         "millennium" => months / 12_000,
         // A year counts as 365.25 days, and each remaining month as 30.
         "epoch" => {
-            let days = i128::from(months / 12) * 1461 * 6 + i128::from(months % 12) * 720 + i128::from(value.days) * 24;
+            let days = i128::from(months / 12) * 1461 * 6
+                + i128::from(months % 12) * 720
+                + i128::from(value.days) * 24;
             return Ok(days * 3600 * 1_000_000 + i128::from(micros));
         }
         other => return Err(unknown_field(other)),
@@ -388,12 +486,16 @@ pub(crate) fn trunc(field: &str, micros: i64) -> Result<i64, Error> {
         "millennium" => day(from_one(1000), 1),
         other => return Err(unknown_field(other)),
     };
-    first.checked_mul(DAY).ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range"))
+    first
+        .checked_mul(DAY)
+        .ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range"))
 }
 
 fn trunc_interval(field: &str, value: IntervalMonthDayNano) -> Result<IntervalMonthDayNano, Error> {
     let months = |size: i32| Ok(IntervalMonthDayNano::new(value.months / size * size, 0, 0));
-    let nanos = |size: i64| Ok(IntervalMonthDayNano::new(value.months, value.days, value.nanoseconds / size * size));
+    let nanos = |size: i64| {
+        Ok(IntervalMonthDayNano::new(value.months, value.days, value.nanoseconds / size * size))
+    };
     match field {
         "microsecond" => nanos(1000),
         "millisecond" => nanos(1_000_000),
@@ -407,7 +509,10 @@ fn trunc_interval(field: &str, value: IntervalMonthDayNano) -> Result<IntervalMo
         "decade" => months(120),
         "century" => months(1200),
         "millennium" => months(12_000),
-        other => Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("unit \"{other}\" not recognized for type interval"))),
+        other => Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("unit \"{other}\" not recognized for type interval"),
+        )),
     }
 }
 
@@ -421,7 +526,8 @@ mod tests {
     use super::*;
 
     fn at(text: &str) -> i64 {
-        let value = crate::casts::constant(&ScalarValue::Utf8(Some(text.into())), &TIMESTAMP).unwrap();
+        let value =
+            crate::casts::constant(&ScalarValue::Utf8(Some(text.into())), &TIMESTAMP).unwrap();
         match value {
             ScalarValue::TimestampMicrosecond(Some(micros), _) => micros,
             other => panic!("{other}"),

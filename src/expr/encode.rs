@@ -22,8 +22,15 @@ use eddyline_types::{Error, Result, SqlState};
 /// The newest version of the encoding. Each has more types and functions than the one before, which is written where it suffices.
 const VERSION: u8 = 4;
 /// Parts of the names of the functions that came with version 2.
-const NEWER_FUNCTIONS: [&str; 7] =
-    [crate::functions::REVISED, "eddy_numeric_", "eddy_canonical", "eddy_try_cast", "eddy_json_", "timetz", "range"];
+const NEWER_FUNCTIONS: [&str; 7] = [
+    crate::functions::REVISED,
+    "eddy_numeric_",
+    "eddy_canonical",
+    "eddy_try_cast",
+    "eddy_json_",
+    "timetz",
+    "range",
+];
 
 fn version_of(expr: &Expr) -> u8 {
     let is_newer = |part: &Expr| match part {
@@ -33,7 +40,10 @@ fn version_of(expr: &Expr) -> u8 {
     };
     let needs_text_search = |part: &Expr| match part {
         Expr::Literal(value, _) => has_leaf(&value.data_type(), &is_text_search),
-        Expr::ScalarFunction(call) => is_text_search_function(call.name()) || ["eddy_ts_config", INDEX_TERMS].contains(&call.name()),
+        Expr::ScalarFunction(call) => {
+            is_text_search_function(call.name())
+                || ["eddy_ts_config", INDEX_TERMS].contains(&call.name())
+        }
         _ => false,
     };
     let needs_halfvec = |part: &Expr| matches!(part, Expr::Literal(value, _) if has_leaf(&value.data_type(), &is_halfvec));
@@ -85,19 +95,29 @@ pub fn encode_positional(expr: &Expr) -> Result<Vec<u8>> {
 
 /// Decodes an expression, with columns named by position.
 pub fn decode(bytes: &[u8]) -> Result<Expr> {
-    let (version, body) = bytes.split_first().ok_or_else(|| Error::corruption("an encoded expression is empty"))?;
+    let (version, body) =
+        bytes.split_first().ok_or_else(|| Error::corruption("an encoded expression is empty"))?;
     if *version > VERSION {
-        return Err(Error::corruption(format!("an expression was written by a newer release of Eddyline (version {version})")));
+        return Err(Error::corruption(format!(
+            "an expression was written by a newer release of Eddyline (version {version})"
+        )));
     }
     if *version == 0 {
-        return Err(Error::corruption(format!("an expression has version {version}, this program reads {VERSION}")));
+        return Err(Error::corruption(format!(
+            "an expression has version {version}, this program reads {VERSION}"
+        )));
     }
-    Expr::from_bytes_with_ctx(body, &registry::task_context()).map_err(|e| Error::corruption(format!("cannot decode an expression: {e}")))
+    Expr::from_bytes_with_ctx(body, &registry::task_context())
+        .map_err(|e| Error::corruption(format!("cannot decode an expression: {e}")))
 }
 
 /// The schema that decoded expressions refer to: `input` with its columns named by position.
 pub fn positional_schema(input: &Schema) -> Result<DFSchema> {
-    let fields: Vec<Field> =
-        input.fields().iter().enumerate().map(|(i, f)| Field::new(column_name(i), f.data_type().clone(), f.is_nullable())).collect();
+    let fields: Vec<Field> = input
+        .fields()
+        .iter()
+        .enumerate()
+        .map(|(i, f)| Field::new(column_name(i), f.data_type().clone(), f.is_nullable()))
+        .collect();
     DFSchema::try_from(Schema::new(fields)).map_err(from_datafusion)
 }

@@ -4,19 +4,25 @@
 //! accumulators for integers do the rest.
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, PrimitiveArray};
-use arrow::datatypes::{ArrowPrimitiveType, DataType, FieldRef, Float32Type, Float64Type, Int32Type, Int64Type};
+use arrow::datatypes::{
+    ArrowPrimitiveType, DataType, FieldRef, Float32Type, Float64Type, Int32Type, Int64Type,
+};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions_aggregate::min_max::{max_udaf, min_udaf};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF, SetMonotonicity, Signature, StatisticsArgs,
+    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF,
+    SetMonotonicity, Signature, StatisticsArgs,
 };
 use std::sync::Arc;
 
 /// Both functions, under DataFusion's names.
 pub fn all() -> Vec<Arc<AggregateUDF>> {
-    [max_udaf(), min_udaf()].into_iter().map(|inner| Arc::new(AggregateUDF::from(Extreme { inner }))).collect()
+    [max_udaf(), min_udaf()]
+        .into_iter()
+        .map(|inner| Arc::new(AggregateUDF::from(Extreme { inner })))
+        .collect()
 }
 
 /// The integer type whose order stands for a double's.
@@ -29,7 +35,8 @@ fn ordered_type(of: &DataType) -> Option<DataType> {
 }
 
 fn ordered64(value: f64) -> i64 {
-    let bits = if value.is_nan() { f64::NAN.abs().to_bits() } else { value.to_bits() }.cast_signed();
+    let bits =
+        if value.is_nan() { f64::NAN.abs().to_bits() } else { value.to_bits() }.cast_signed();
     flip64(bits)
 }
 
@@ -39,7 +46,8 @@ fn flip64(bits: i64) -> i64 {
 }
 
 fn ordered32(value: f32) -> i32 {
-    let bits = if value.is_nan() { f32::NAN.abs().to_bits() } else { value.to_bits() }.cast_signed();
+    let bits =
+        if value.is_nan() { f32::NAN.abs().to_bits() } else { value.to_bits() }.cast_signed();
     flip32(bits)
 }
 
@@ -47,7 +55,10 @@ fn flip32(bits: i32) -> i32 {
     bits ^ ((bits >> 31).cast_unsigned() >> 1).cast_signed()
 }
 
-fn map<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(array: &ArrayRef, f: impl Fn(I::Native) -> O::Native) -> ArrayRef {
+fn map<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
+    array: &ArrayRef,
+    f: impl Fn(I::Native) -> O::Native,
+) -> ArrayRef {
     let mapped: PrimitiveArray<O> = array.as_primitive::<I>().unary(f);
     Arc::new(mapped)
 }
@@ -63,8 +74,12 @@ fn to_ordered(values: &[ArrayRef]) -> Vec<ArrayRef> {
 
 fn from_ordered(array: ArrayRef) -> ArrayRef {
     match array.data_type() {
-        DataType::Int32 => map::<Int32Type, Float32Type>(&array, |v| f32::from_bits(flip32(v).cast_unsigned())),
-        DataType::Int64 => map::<Int64Type, Float64Type>(&array, |v| f64::from_bits(flip64(v).cast_unsigned())),
+        DataType::Int32 => {
+            map::<Int32Type, Float32Type>(&array, |v| f32::from_bits(flip32(v).cast_unsigned()))
+        }
+        DataType::Int64 => {
+            map::<Int64Type, Float64Type>(&array, |v| f64::from_bits(flip64(v).cast_unsigned()))
+        }
         _ => array,
     }
 }
@@ -78,7 +93,8 @@ struct Extreme {
 fn as_ordered<'a>(args: AccumulatorArgs<'a>) -> (AccumulatorArgs<'a>, bool) {
     match ordered_type(args.return_field.data_type()) {
         Some(ordered) => {
-            let return_field: FieldRef = Arc::new(args.return_field.as_ref().clone().with_data_type(ordered));
+            let return_field: FieldRef =
+                Arc::new(args.return_field.as_ref().clone().with_data_type(ordered));
             (AccumulatorArgs { return_field, ..args }, true)
         }
         None => (args, false),
@@ -118,7 +134,10 @@ impl AggregateUDFImpl for Extreme {
         self.inner.groups_accumulator_supported(as_ordered(args).0)
     }
 
-    fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+    fn create_groups_accumulator(
+        &self,
+        args: AccumulatorArgs,
+    ) -> Result<Box<dyn GroupsAccumulator>> {
         let (args, ordered) = as_ordered(args);
         let inner = self.inner.create_groups_accumulator(args)?;
         Ok(if ordered { Box::new(OrderedGroups(inner)) } else { inner })
@@ -127,7 +146,8 @@ impl AggregateUDFImpl for Extreme {
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         match ordered_type(args.return_field.data_type()) {
             Some(ordered) => {
-                let return_field = Arc::new(args.return_field.as_ref().clone().with_data_type(ordered));
+                let return_field =
+                    Arc::new(args.return_field.as_ref().clone().with_data_type(ordered));
                 self.inner.state_fields(StateFieldsArgs { return_field, ..args })
             }
             None => self.inner.state_fields(args),
@@ -148,7 +168,11 @@ impl AggregateUDFImpl for Extreme {
 
     fn value_from_stats(&self, args: &StatisticsArgs) -> Option<ScalarValue> {
         // Statistics of doubles say nothing about NaN.
-        if ordered_type(args.return_type).is_some() { None } else { self.inner.value_from_stats(args) }
+        if ordered_type(args.return_type).is_some() {
+            None
+        } else {
+            self.inner.value_from_stats(args)
+        }
     }
 
     fn set_monotonicity(&self, data_type: &DataType) -> SetMonotonicity {
@@ -192,7 +216,13 @@ impl Accumulator for Ordered {
 struct OrderedGroups(Box<dyn GroupsAccumulator>);
 
 impl GroupsAccumulator for OrderedGroups {
-    fn update_batch(&mut self, values: &[ArrayRef], groups: &[usize], filter: Option<&BooleanArray>, total: usize) -> Result<()> {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        groups: &[usize],
+        filter: Option<&BooleanArray>,
+        total: usize,
+    ) -> Result<()> {
         self.0.update_batch(&to_ordered(values), groups, filter, total)
     }
 
@@ -208,7 +238,11 @@ impl GroupsAccumulator for OrderedGroups {
         self.0.merge_batch(values, groups, total)
     }
 
-    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+    fn convert_to_state(
+        &self,
+        values: &[ArrayRef],
+        filter: Option<&BooleanArray>,
+    ) -> Result<Vec<ArrayRef>> {
         self.0.convert_to_state(&to_ordered(values), filter)
     }
 
@@ -223,15 +257,31 @@ mod tests {
 
     #[test]
     fn the_integers_sort_as_the_doubles_do_and_come_back() {
-        let sorted = [f64::NEG_INFINITY, -1.5, -f64::MIN_POSITIVE, -0.0, 0.0, 1e-300, 2.0, f64::INFINITY, f64::NAN];
+        let sorted = [
+            f64::NEG_INFINITY,
+            -1.5,
+            -f64::MIN_POSITIVE,
+            -0.0,
+            0.0,
+            1e-300,
+            2.0,
+            f64::INFINITY,
+            f64::NAN,
+        ];
         assert!(sorted.map(ordered64).is_sorted_by(|a, b| a < b));
         assert!(sorted.map(|v| ordered32(v as f32)).is_sorted());
         assert_eq!(ordered64(-f64::NAN), ordered64(f64::NAN));
         assert_eq!(ordered32(-f32::NAN), ordered32(f32::NAN));
         for v in &sorted[..8] {
-            assert_eq!(f64::from_bits(flip64(ordered64(*v)).cast_unsigned()).to_bits(), v.to_bits());
+            assert_eq!(
+                f64::from_bits(flip64(ordered64(*v)).cast_unsigned()).to_bits(),
+                v.to_bits()
+            );
             let narrow = *v as f32;
-            assert_eq!(f32::from_bits(flip32(ordered32(narrow)).cast_unsigned()).to_bits(), narrow.to_bits());
+            assert_eq!(
+                f32::from_bits(flip32(ordered32(narrow)).cast_unsigned()).to_bits(),
+                narrow.to_bits()
+            );
         }
     }
 }

@@ -23,8 +23,12 @@ pub fn guard_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Guards all expressions of a plan except those that the caller splits and guards itself.
-pub fn guard_plan_except(plan: LogicalPlan, is_left: impl Fn(&Expr) -> bool) -> Result<LogicalPlan> {
-    let one = |e: Expr| if may_fail(&e) && !is_left(&e) { guard(e) } else { Ok(Transformed::no(e)) };
+pub fn guard_plan_except(
+    plan: LogicalPlan,
+    is_left: impl Fn(&Expr) -> bool,
+) -> Result<LogicalPlan> {
+    let one =
+        |e: Expr| if may_fail(&e) && !is_left(&e) { guard(e) } else { Ok(Transformed::no(e)) };
     Ok(plan.transform_down_with_subqueries(|node| node.map_own(one))?.data)
 }
 
@@ -35,7 +39,9 @@ pub fn guarded(expr: Expr) -> Result<Expr> {
 
 fn guard(expr: Expr) -> Result<Transformed<Expr>> {
     expr.transform_down(|e| match e {
-        Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) if may_fail(&left) || may_fail(&right) => {
+        Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right })
+            if may_fail(&left) || may_fail(&right) =>
+        {
             let chain = split_binary_owned(Expr::BinaryExpr(BinaryExpr::new(left, op, right)), op);
             let chain = chain.into_iter().map(guarded).collect::<Result<Vec<_>>>()?;
             let whole = guard_chain(op, chain);
@@ -48,8 +54,13 @@ fn guard(expr: Expr) -> Result<Transformed<Expr>> {
 /// `safe AND CASE WHEN (safe) IS FALSE THEN false ELSE risky END`; for OR with true.
 fn guard_chain(op: Operator, chain: Vec<Expr>) -> Expr {
     let (risky, safe): (Vec<Expr>, Vec<Expr>) = chain.into_iter().partition(may_fail);
-    let columns = risky.iter().flat_map(Expr::column_refs).cloned().collect::<std::collections::HashSet<_>>();
-    let decisive: Vec<Expr> = safe.iter().filter(|e| e.column_refs().iter().any(|c| columns.contains(*c))).cloned().collect();
+    let columns =
+        risky.iter().flat_map(Expr::column_refs).cloned().collect::<std::collections::HashSet<_>>();
+    let decisive: Vec<Expr> = safe
+        .iter()
+        .filter(|e| e.column_refs().iter().any(|c| columns.contains(*c)))
+        .cloned()
+        .collect();
     let rest = match (balanced(op, decisive), in_order(op, risky)) {
         (Some(decisive), Some(risky)) => Some(unless_decided(op, decisive, risky)),
         (_, risky) => risky,
@@ -59,7 +70,8 @@ fn guard_chain(op: Operator, chain: Vec<Expr>) -> Expr {
 
 fn unless_decided(op: Operator, decisive: Expr, risky: Expr) -> Expr {
     let is_and = op == Operator::And;
-    let decided = if is_and { Expr::IsFalse(Box::new(decisive)) } else { Expr::IsTrue(Box::new(decisive)) };
+    let decided =
+        if is_and { Expr::IsFalse(Box::new(decisive)) } else { Expr::IsTrue(Box::new(decisive)) };
     let answer = Expr::Literal(ScalarValue::Boolean(Some(!is_and)), None);
     Expr::Case(Case::new(None, vec![(Box::new(decided), Box::new(answer))], Some(Box::new(risky))))
 }
@@ -74,8 +86,9 @@ fn in_order(op: Operator, mut risky: Vec<Expr>) -> Option<Expr> {
     let last = risky.pop()?;
     Some(risky.into_iter().rfold(last, |later, term| {
         // A term that is guarded inside would double again at each level.
-        let protects =
-            !term.column_refs().is_disjoint(&later.column_refs()) && !term.is_volatile() && !term.has(|e| matches!(e, Expr::Case(_)));
+        let protects = !term.column_refs().is_disjoint(&later.column_refs())
+            && !term.is_volatile()
+            && !term.has(|e| matches!(e, Expr::Case(_)));
         let later = if protects { unless_decided(op, term.clone(), later) } else { later };
         Expr::BinaryExpr(BinaryExpr::new(Box::new(term), op, Box::new(later)))
     }))
@@ -93,7 +106,11 @@ fn balanced(op: Operator, mut chain: Vec<Expr>) -> Option<Expr> {
         return chain.pop();
     }
     let right = chain.split_off(chain.len() / 2);
-    Some(Expr::BinaryExpr(BinaryExpr::new(Box::new(balanced(op, chain)?), op, Box::new(balanced(op, right)?))))
+    Some(Expr::BinaryExpr(BinaryExpr::new(
+        Box::new(balanced(op, chain)?),
+        op,
+        Box::new(balanced(op, right)?),
+    )))
 }
 
 /// Whether the value of an ordinary row can be an error: divisions, [`PARTIAL`] functions, and casts that do not take every value.
@@ -108,7 +125,9 @@ pub(crate) fn may_fail(expr: &Expr) -> bool {
             _ => {
                 as_cast(e).is_some_and(|(_, to)| to != DataType::Utf8)
                     || f.name().starts_with(ROUTINE_PREFIX)
-                    || PARTIAL.split(' ').any(|name| name == f.name().trim_start_matches(crate::functions::REVISED))
+                    || PARTIAL
+                        .split(' ')
+                        .any(|name| name == f.name().trim_start_matches(crate::functions::REVISED))
             }
         }
     };
@@ -130,7 +149,10 @@ mod tests {
         let rows = Int32Array::from(vec![Some(0), Some(1), Some(2), None]);
         let batch = RecordBatch::try_new(Arc::new(schema.clone()), vec![Arc::new(rows)]).unwrap();
         let mut errors = Vec::new();
-        let values = CompiledExpr::from_logical(&guarded(expr).unwrap(), &schema).unwrap().evaluate(&batch, &mut errors).unwrap();
+        let values = CompiledExpr::from_logical(&guarded(expr).unwrap(), &schema)
+            .unwrap()
+            .evaluate(&batch, &mut errors)
+            .unwrap();
         (values.as_boolean().iter().collect(), errors.len())
     }
 
@@ -138,10 +160,22 @@ mod tests {
     fn what_is_decided_does_not_fail() {
         let x = || col("c0");
         let quotient = || Arithmetic::Divide.call(lit(10), x()).gt(lit(5));
-        assert_eq!(answers(x().not_eq(lit(0)).and(quotient())), (vec![Some(false), Some(true), Some(false), None], 0));
-        assert_eq!(answers(quotient().and(x().not_eq(lit(0)))), (vec![Some(false), Some(true), Some(false), None], 0));
-        assert_eq!(answers(x().eq(lit(0)).or(quotient())), (vec![Some(true), Some(true), Some(false), None], 0));
-        assert_eq!(answers(x().is_null().or(x().eq(lit(0))).or(quotient())), (vec![Some(true), Some(true), Some(false), Some(true)], 0));
+        assert_eq!(
+            answers(x().not_eq(lit(0)).and(quotient())),
+            (vec![Some(false), Some(true), Some(false), None], 0)
+        );
+        assert_eq!(
+            answers(quotient().and(x().not_eq(lit(0)))),
+            (vec![Some(false), Some(true), Some(false), None], 0)
+        );
+        assert_eq!(
+            answers(x().eq(lit(0)).or(quotient())),
+            (vec![Some(true), Some(true), Some(false), None], 0)
+        );
+        assert_eq!(
+            answers(x().is_null().or(x().eq(lit(0))).or(quotient())),
+            (vec![Some(true), Some(true), Some(false), Some(true)], 0)
+        );
         // No other term guards it.
         assert_eq!(answers(quotient()).1, 1);
     }

@@ -4,19 +4,27 @@ use crate::operators::time;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::datatypes::{DataType, IntervalMonthDayNanoType, IntervalUnit};
 use datafusion::common::Result;
-use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
 use datafusion::scalar::ScalarValue;
 use std::sync::{Arc, LazyLock};
 
 const SPAN: DataType = DataType::Decimal128(38, 0);
 
 static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-    let signature = Signature::exact(vec![DataType::Interval(IntervalUnit::MonthDayNano)], Volatility::Immutable);
+    let signature = Signature::exact(
+        vec![DataType::Interval(IntervalUnit::MonthDayNano)],
+        Volatility::Immutable,
+    );
     Arc::new(ScalarUDF::from(SpanFunction { signature }))
 });
 
 static JUSTIFY: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-    let signature = Signature::exact(vec![DataType::Interval(IntervalUnit::MonthDayNano)], Volatility::Immutable);
+    let signature = Signature::exact(
+        vec![DataType::Interval(IntervalUnit::MonthDayNano)],
+        Volatility::Immutable,
+    );
     Arc::new(ScalarUDF::from(JustifyFunction { signature }))
 });
 
@@ -37,7 +45,11 @@ pub fn span(expr: Expr) -> Expr {
 
 /// The interval in a call of [`span`] or [`justified`].
 pub fn spanned(expr: &Expr) -> Option<&Expr> {
-    if let Expr::ScalarFunction(call) = expr { call.args.first().filter(|_| call.func == *FUNCTION || call.func == *JUSTIFY) } else { None }
+    if let Expr::ScalarFunction(call) = expr {
+        call.args.first().filter(|_| call.func == *FUNCTION || call.func == *JUSTIFY)
+    } else {
+        None
+    }
 }
 
 /// The microseconds of a literal that [`span`] or [`justified`] has given.
@@ -73,9 +85,15 @@ impl ScalarUDFImpl for SpanFunction {
         let constant = matches!(args.args.as_slice(), [ColumnarValue::Scalar(_)]);
         let arrays = ColumnarValue::values_to_arrays(&args.args)?;
         let values = arrays[0].as_primitive::<IntervalMonthDayNanoType>();
-        let spans: Decimal128Array = (0..values.len()).map(|i| values.is_valid(i).then(|| time::span(values.value(i)))).collect();
+        let spans: Decimal128Array = (0..values.len())
+            .map(|i| values.is_valid(i).then(|| time::span(values.value(i))))
+            .collect();
         let spans: ArrayRef = Arc::new(spans.with_data_type(SPAN));
-        if constant { Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&spans, 0)?)) } else { Ok(ColumnarValue::Array(spans)) }
+        if constant {
+            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&spans, 0)?))
+        } else {
+            Ok(ColumnarValue::Array(spans))
+        }
     }
 }
 
@@ -102,7 +120,12 @@ impl ScalarUDFImpl for JustifyFunction {
         let constant = matches!(args.args.as_slice(), [ColumnarValue::Scalar(_)]);
         let arrays = ColumnarValue::values_to_arrays(&args.args)?;
         let values = arrays[0].as_primitive::<IntervalMonthDayNanoType>();
-        let justified: ArrayRef = Arc::new(values.try_unary::<_, IntervalMonthDayNanoType, _>(time::justify)?);
-        if constant { Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&justified, 0)?)) } else { Ok(ColumnarValue::Array(justified)) }
+        let justified: ArrayRef =
+            Arc::new(values.try_unary::<_, IntervalMonthDayNanoType, _>(time::justify)?);
+        if constant {
+            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&justified, 0)?))
+        } else {
+            Ok(ColumnarValue::Array(justified))
+        }
     }
 }

@@ -4,7 +4,9 @@ use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
 use datafusion::scalar::ScalarValue;
 use eddyline_types::{Error, Result as OurResult, SqlState};
 use std::sync::Arc;
@@ -26,13 +28,16 @@ fn with_backslashes(pattern: &str, escape: &str) -> OurResult<String> {
     let mut letters = escape.chars();
     let mark = letters.next();
     if letters.next().is_some() {
-        return Err(Error::user(SqlState("22025"), "invalid escape string").with_hint("Escape string must be empty or one character."));
+        return Err(Error::user(SqlState("22025"), "invalid escape string")
+            .with_hint("Escape string must be empty or one character."));
     }
     let mut out = String::with_capacity(pattern.len() + 4);
     let mut rest = pattern.chars();
     while let Some(c) = rest.next() {
         if Some(c) == mark {
-            let end = || Error::user(SqlState("22025"), "LIKE pattern must not end with escape character");
+            let end = || {
+                Error::user(SqlState("22025"), "LIKE pattern must not end with escape character")
+            };
             out.push('\\');
             out.push(rest.next().ok_or_else(end)?);
         } else {
@@ -66,8 +71,15 @@ impl ScalarUDFImpl for LikeEscape {
             true => with_backslashes(patterns.value(i), escapes.value(i)).map(Some),
             false => Ok(None),
         });
-        let texts: ArrayRef = Arc::new(rows.collect::<OurResult<StringArray>>().map_err(|e| DataFusionError::External(Box::new(e)))?);
-        if constant { Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&texts, 0)?)) } else { Ok(ColumnarValue::Array(texts)) }
+        let texts: ArrayRef = Arc::new(
+            rows.collect::<OurResult<StringArray>>()
+                .map_err(|e| DataFusionError::External(Box::new(e)))?,
+        );
+        if constant {
+            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&texts, 0)?))
+        } else {
+            Ok(ColumnarValue::Array(texts))
+        }
     }
 }
 
@@ -77,9 +89,13 @@ mod tests {
 
     #[test]
     fn escapes_become_backslashes() {
-        for (pattern, escape, expected) in
-            [("a!_b", "!", "a\\_b"), ("a!!b%", "!", "a\\!b%"), ("a\\b", "!", "a\\\\b"), ("a!_", "", "a!_"), ("a\\_", "\\", "a\\_")]
-        {
+        for (pattern, escape, expected) in [
+            ("a!_b", "!", "a\\_b"),
+            ("a!!b%", "!", "a\\!b%"),
+            ("a\\b", "!", "a\\\\b"),
+            ("a!_", "", "a!_"),
+            ("a\\_", "\\", "a\\_"),
+        ] {
             assert_eq!(with_backslashes(pattern, escape).unwrap(), expected);
         }
         assert_eq!(with_backslashes("a!", "!").unwrap_err().sqlstate().0, "22025");

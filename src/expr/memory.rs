@@ -83,7 +83,9 @@ pub fn has_allowance() -> bool {
 pub fn reserve(bytes: usize) -> Result<()> {
     eddyline_env::watchdog::safepoint();
     match CEILING.get() {
-        Some(ceiling) if allocated().saturating_add_unsigned(bytes as u64) > ceiling => Err(exceeded()),
+        Some(ceiling) if allocated().saturating_add_unsigned(bytes as u64) > ceiling => {
+            Err(exceeded())
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -96,7 +98,8 @@ pub fn check() -> Result<()> {
 /// The error of [`reserve`].
 #[cold]
 pub fn exceeded() -> Error {
-    Error::user(SqlState::OUT_OF_MEMORY, EXCEEDED).with_hint("Compute smaller values, or raise --memory-limit.")
+    Error::user(SqlState::OUT_OF_MEMORY, EXCEEDED)
+        .with_hint("Compute smaller values, or raise --memory-limit.")
 }
 
 /// Whether an error is that of [`reserve`], which fewer rows may avoid.
@@ -129,7 +132,11 @@ impl BatchSplitter {
     }
 
     /// Calls `work` with a number of rows, at most `available`, for which it stays within [`batch_bytes`]. Returns that number and the result.
-    pub fn next<T>(&mut self, available: usize, mut work: impl FnMut(usize) -> Result<T>) -> Result<(usize, T)> {
+    pub fn next<T>(
+        &mut self,
+        available: usize,
+        mut work: impl FnMut(usize) -> Result<T>,
+    ) -> Result<(usize, T)> {
         loop {
             let rows = self.rows.min(available);
             let may_retry = self.may_retry && rows > 1;
@@ -166,8 +173,9 @@ pub fn evaluate_in_parts(
     let mut done = 0;
     let mut bytes = 0;
     while done < all {
-        let (rows, part) =
-            splitter.next(all - done, |rows| if rows == all { evaluate(batch) } else { evaluate(&batch.slice(done, rows)) })?;
+        let (rows, part) = splitter.next(all - done, |rows| {
+            if rows == all { evaluate(batch) } else { evaluate(&batch.slice(done, rows)) }
+        })?;
         if rows == all {
             return Ok(part);
         }
@@ -184,8 +192,12 @@ pub fn evaluate_in_parts(
 
 /// Whether evaluating an expression twice differs from once in more than its value, as with `nextval` and `pg_notify`.
 pub fn has_side_effects(expr: &dyn PhysicalExpr) -> bool {
-    let is_pure = || expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| crate::functions::is_registered(call.fun()));
-    (expr.is_volatile_node() && !is_pure()) || expr.children().into_iter().any(|child| has_side_effects(child.as_ref()))
+    let is_pure = || {
+        expr.downcast_ref::<ScalarFunctionExpr>()
+            .is_some_and(|call| crate::functions::is_registered(call.fun()))
+    };
+    (expr.is_volatile_node() && !is_pure())
+        || expr.children().into_iter().any(|child| has_side_effects(child.as_ref()))
 }
 
 /// Bytes per row of the constants that evaluating an expression may repeat for every row. Our own functions take constants as they are.
@@ -195,8 +207,13 @@ pub fn repeated_constant_bytes(expr: &dyn PhysicalExpr) -> usize {
     if let Some(literal) = expr.downcast_ref::<Literal>() {
         return Some(literal.value().size()).filter(|bytes| *bytes > SMALL).unwrap_or(0);
     }
-    let is_ours = expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| crate::functions::is_registered(call.fun()));
-    let repeated = expr.children().into_iter().filter(|child| !is_ours || child.downcast_ref::<Literal>().is_none());
+    let is_ours = expr
+        .downcast_ref::<ScalarFunctionExpr>()
+        .is_some_and(|call| crate::functions::is_registered(call.fun()));
+    let repeated = expr
+        .children()
+        .into_iter()
+        .filter(|child| !is_ours || child.downcast_ref::<Literal>().is_none());
     repeated.map(|child| repeated_constant_bytes(child.as_ref())).max().unwrap_or(0)
 }
 
@@ -210,9 +227,15 @@ pub fn value_bytes(array: &dyn Array, rows: Range<usize>) -> usize {
         _ if rows.is_empty() => 0,
         DataType::Utf8 => offsets + span(array.as_string::<i32>().value_offsets(), &rows).len(),
         DataType::Binary => offsets + span(array.as_binary::<i32>().value_offsets(), &rows).len(),
-        DataType::LargeUtf8 => 2 * offsets + span(array.as_string::<i64>().value_offsets(), &rows).len(),
-        DataType::LargeBinary => 2 * offsets + span(array.as_binary::<i64>().value_offsets(), &rows).len(),
-        DataType::BinaryView | DataType::Utf8View => eddyline_types::chunk::column_bytes(&array.slice(rows.start, rows.len())),
+        DataType::LargeUtf8 => {
+            2 * offsets + span(array.as_string::<i64>().value_offsets(), &rows).len()
+        }
+        DataType::LargeBinary => {
+            2 * offsets + span(array.as_binary::<i64>().value_offsets(), &rows).len()
+        }
+        DataType::BinaryView | DataType::Utf8View => {
+            eddyline_types::chunk::column_bytes(&array.slice(rows.start, rows.len()))
+        }
         DataType::List(_) => {
             let lists = array.as_list::<i32>();
             offsets + value_bytes(lists.values(), span(lists.value_offsets(), &rows))
@@ -221,9 +244,16 @@ pub fn value_bytes(array: &dyn Array, rows: Range<usize>) -> usize {
             let lists = array.as_list::<i64>();
             2 * offsets + value_bytes(lists.values(), span(lists.value_offsets(), &rows))
         }
-        DataType::Struct(_) => array.as_struct().columns().iter().map(|field| value_bytes(field, rows.clone())).sum(),
+        DataType::Struct(_) => {
+            array.as_struct().columns().iter().map(|field| value_bytes(field, rows.clone())).sum()
+        }
         DataType::Boolean | DataType::Null => rows.len(),
-        other => rows.len() * other.primitive_width().unwrap_or_else(|| array.get_buffer_memory_size() / array.len()),
+        other => {
+            rows.len()
+                * other
+                    .primitive_width()
+                    .unwrap_or_else(|| array.get_buffer_memory_size() / array.len())
+        }
     }
 }
 
@@ -241,7 +271,8 @@ mod tests {
     #[test]
     fn parts_shrink_until_they_fit_and_grow_again() {
         let mut splitter = BatchSplitter::default();
-        let mut next = |row_bytes: usize| splitter.next(4096, |rows| reserve(rows * row_bytes)).unwrap().0;
+        let mut next =
+            |row_bytes: usize| splitter.next(4096, |rows| reserve(rows * row_bytes)).unwrap().0;
         assert_eq!(next(8), 4096);
         assert!((4..=16).contains(&next(1 << 20)));
         assert_eq!(next(1 << 30), 1);
@@ -251,7 +282,11 @@ mod tests {
 
     #[test]
     fn a_slice_of_lists_counts_its_own_elements() {
-        let lists = ListArray::from_iter_primitive::<Int64Type, _, _>([Some(vec![Some(1); 1000]), Some(vec![Some(2); 2]), None]);
+        let lists = ListArray::from_iter_primitive::<Int64Type, _, _>([
+            Some(vec![Some(1); 1000]),
+            Some(vec![Some(2); 2]),
+            None,
+        ]);
         assert_eq!(value_bytes(&lists.slice(1, 2), 0..2), 2 * 4 + 2 * 8);
     }
 }

@@ -11,14 +11,18 @@ use datafusion::functions_aggregate::string_agg::string_agg_udaf;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, GroupsAccumulator, ReversedUDAF, Signature, Volatility,
+    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, GroupsAccumulator, ReversedUDAF,
+    Signature, Volatility,
 };
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
 /// These, and `percentile_cont` of doubles as `eddy_interpolated`. Stored plans name DataFusion's, which keeps six digits of the weight.
 pub fn all() -> Vec<Arc<AggregateUDF>> {
-    let function = |name, arguments| OrderedSetUdaf { name, signature: Signature::any(arguments, Volatility::Immutable) };
+    let function = |name, arguments| OrderedSetUdaf {
+        name,
+        signature: Signature::any(arguments, Volatility::Immutable),
+    };
     [function("mode", 1), function("percentile_disc", 2), function("eddy_interpolated", 2)]
         .into_iter()
         .map(|f| Arc::new(AggregateUDF::from(f)))
@@ -64,7 +68,11 @@ impl AggregateUDFImpl for OrderedSetUdaf {
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         let of = args.input_fields[0].data_type().clone();
-        Ok(vec![Arc::new(Field::new_list(format!("{}[values]", args.name), Field::new_list_field(of, true), true))])
+        Ok(vec![Arc::new(Field::new_list(
+            format!("{}[values]", args.name),
+            Field::new_list_field(of, true),
+            true,
+        ))])
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
@@ -73,19 +81,23 @@ impl AggregateUDFImpl for OrderedSetUdaf {
         let pick = match args.exprs.get(1) {
             None => OrderedSetSelector::Mode,
             Some(fraction) => {
-                let value = match fraction.evaluate(&RecordBatch::new_empty(Arc::new(Schema::empty())))? {
-                    ColumnarValue::Scalar(value) => value,
-                    ColumnarValue::Array(_) => return Err(failure("percentile_disc() takes a constant fraction")),
-                };
+                let value =
+                    match fraction.evaluate(&RecordBatch::new_empty(Arc::new(Schema::empty())))? {
+                        ColumnarValue::Scalar(value) => value,
+                        ColumnarValue::Array(_) => {
+                            return Err(failure("percentile_disc() takes a constant fraction"));
+                        }
+                    };
                 let ScalarValue::Float64(fraction) = value.cast_to(&DataType::Float64)? else {
                     return Err(failure("the fraction must be a number"));
                 };
                 if let Some(f) = fraction.filter(|f| !(0.0..=1.0).contains(f)) {
                     return Err(failure(&format!("percentile value {f} is not between 0 and 1")));
                 }
-                fraction
-                    .filter(|_| self.name == "eddy_interpolated")
-                    .map_or(OrderedSetSelector::Fraction(fraction), OrderedSetSelector::Interpolated)
+                fraction.filter(|_| self.name == "eddy_interpolated").map_or(
+                    OrderedSetSelector::Fraction(fraction),
+                    OrderedSetSelector::Interpolated,
+                )
             }
         };
         Ok(Box::new(OrderedSetAccumulator { of, options, pick, parts: Vec::new() }))
@@ -114,7 +126,11 @@ impl OrderedSetAccumulator {
 
 impl Accumulator for OrderedSetAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.parts.push(if values[0].null_count() == 0 { values[0].clone() } else { filter(&values[0], &is_not_null(&values[0])?)? });
+        self.parts.push(if values[0].null_count() == 0 {
+            values[0].clone()
+        } else {
+            filter(&values[0], &is_not_null(&values[0])?)?
+        });
         Ok(())
     }
 
@@ -125,7 +141,9 @@ impl Accumulator for OrderedSetAccumulator {
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         let all = self.all()?;
-        let items = (0..all.len()).map(|i| ScalarValue::try_from_array(&all, i)).collect::<Result<Vec<_>>>()?;
+        let items = (0..all.len())
+            .map(|i| ScalarValue::try_from_array(&all, i))
+            .collect::<Result<Vec<_>>>()?;
         Ok(vec![ScalarValue::List(ScalarValue::new_list_nullable(&items, &self.of))])
     }
 
@@ -137,11 +155,21 @@ impl Accumulator for OrderedSetAccumulator {
         let order: UInt32Array = sort_to_indices(&all, Some(self.options), None)?;
         let at = match self.pick {
             OrderedSetSelector::Fraction(None) => return ScalarValue::try_from(&self.of),
-            OrderedSetSelector::Fraction(Some(fraction)) => ((fraction * all.len() as f64).ceil() as usize).clamp(1, all.len()) - 1,
+            OrderedSetSelector::Fraction(Some(fraction)) => {
+                ((fraction * all.len() as f64).ceil() as usize).clamp(1, all.len()) - 1
+            }
             OrderedSetSelector::Interpolated(fraction) => {
-                let (numbers, rank) = (datafusion::common::cast::as_float64_array(&all)?, fraction * (all.len() - 1) as f64);
-                let [low, high] = [rank.floor(), rank.ceil()].map(|at| numbers.value(order.value(at as usize) as usize));
-                return Ok(ScalarValue::from(if rank.fract() == 0.0 { low } else { low + rank.fract() * (high - low) }));
+                let (numbers, rank) = (
+                    datafusion::common::cast::as_float64_array(&all)?,
+                    fraction * (all.len() - 1) as f64,
+                );
+                let [low, high] = [rank.floor(), rank.ceil()]
+                    .map(|at| numbers.value(order.value(at as usize) as usize));
+                return Ok(ScalarValue::from(if rank.fract() == 0.0 {
+                    low
+                } else {
+                    low + rank.fract() * (high - low)
+                }));
             }
             OrderedSetSelector::Mode => {
                 let converter = RowConverter::new(vec![SortField::new(self.of.clone())])?;
@@ -168,7 +196,9 @@ impl Accumulator for OrderedSetAccumulator {
 
 /// DataFusion aggregates with their input order requirement relaxed. Otherwise two calls with different orders would be rejected.
 pub fn relaxed() -> Vec<Arc<AggregateUDF>> {
-    let relax = |inner, sensitivity| Arc::new(AggregateUDF::from(RelaxedOrderAggregate { inner, sensitivity }));
+    let relax = |inner, sensitivity| {
+        Arc::new(AggregateUDF::from(RelaxedOrderAggregate { inner, sensitivity }))
+    };
     vec![
         // It sorts what it has collected.
         relax(string_agg_udaf(), OrderSensitivity::Soft),
@@ -217,7 +247,10 @@ impl AggregateUDFImpl for RelaxedOrderAggregate {
         self.inner.groups_accumulator_supported(args)
     }
 
-    fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+    fn create_groups_accumulator(
+        &self,
+        args: AccumulatorArgs,
+    ) -> Result<Box<dyn GroupsAccumulator>> {
         self.inner.create_groups_accumulator(args)
     }
 
@@ -228,7 +261,10 @@ impl AggregateUDFImpl for RelaxedOrderAggregate {
         }
     }
 
-    fn with_beneficial_ordering(self: Arc<Self>, _: bool) -> Result<Option<Arc<dyn AggregateUDFImpl>>> {
+    fn with_beneficial_ordering(
+        self: Arc<Self>,
+        _: bool,
+    ) -> Result<Option<Arc<dyn AggregateUDFImpl>>> {
         Ok(Some(self))
     }
 

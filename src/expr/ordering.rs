@@ -3,7 +3,9 @@
 //! Views keep these keys in their state, so the bytes are built on the stored key format and must not change.
 
 use crate::operators::time::span;
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Decimal128Array, ListArray, StructArray, UInt32Array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BinaryArray, Decimal128Array, ListArray, StructArray, UInt32Array,
+};
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, IntervalMonthDayNanoType, IntervalUnit};
 use datafusion::logical_expr::{Expr, lit};
@@ -15,7 +17,10 @@ use std::sync::Arc;
 
 /// Whether values of a type compare by a key rather than directly.
 pub fn needs_key(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Interval(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Struct(_)) || is_json(data_type)
+    matches!(
+        data_type,
+        DataType::Interval(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Struct(_)
+    ) || is_json(data_type)
 }
 
 /// The function of [`canonical`].
@@ -23,8 +28,13 @@ pub const CANONICAL: &str = "eddy_canonical";
 
 /// The representative of all values that equal one. Numbers are compared in this form.
 pub fn canonical(value: Expr) -> Expr {
-    let constant = value.as_literal().and_then(|value| ScalarValue::try_from_array(&key::canonical(&value.to_array().ok()?).ok()?, 0).ok());
-    constant.map_or_else(|| crate::functions::find(CANONICAL).expect("the function is registered").call(vec![value]), lit)
+    let constant = value.as_literal().and_then(|value| {
+        ScalarValue::try_from_array(&key::canonical(&value.to_array().ok()?).ok()?, 0).ok()
+    });
+    constant.map_or_else(
+        || crate::functions::find(CANONICAL).expect("the function is registered").call(vec![value]),
+        lit,
+    )
 }
 
 /// The argument of [`canonical`], or else the expression itself.
@@ -37,29 +47,51 @@ pub fn without_canonical(expr: &Expr) -> &Expr {
 
 /// Values that Arrow's kernels compare as PostgreSQL compares the given ones.
 pub(crate) fn comparable(values: ArrayRef) -> Result<ArrayRef> {
-    Ok(if needs_key(values.data_type()) { Arc::new(sort_keys(&values)?) } else { key::canonical(&values)? })
+    Ok(if needs_key(values.data_type()) {
+        Arc::new(sort_keys(&values)?)
+    } else {
+        key::canonical(&values)?
+    })
 }
 
 fn with_ordered_leaves(values: &ArrayRef) -> Result<ArrayRef> {
-    let field = |values: &ArrayRef| Arc::new(Field::new_list_field(values.data_type().clone(), true));
+    let field =
+        |values: &ArrayRef| Arc::new(Field::new_list_field(values.data_type().clone(), true));
     Ok(match values.data_type() {
-        DataType::Interval(IntervalUnit::MonthDayNano) => {
-            Arc::new(values.as_primitive::<IntervalMonthDayNanoType>().iter().map(|value| value.map(span)).collect::<Decimal128Array>())
-        }
+        DataType::Interval(IntervalUnit::MonthDayNano) => Arc::new(
+            values
+                .as_primitive::<IntervalMonthDayNanoType>()
+                .iter()
+                .map(|value| value.map(span))
+                .collect::<Decimal128Array>(),
+        ),
         DataType::List(_) => {
             let (_, offsets, elements, nulls) = values.as_list::<i32>().clone().into_parts();
             let elements = with_ordered_leaves(&elements)?;
             Arc::new(ListArray::try_new(field(&elements), offsets, elements, nulls)?)
         }
         DataType::Struct(_) => {
-            let columns = values.as_struct().columns().iter().map(with_ordered_leaves).collect::<Result<Vec<_>>>()?;
-            Arc::new(StructArray::try_new(columns.iter().map(field).collect(), columns, values.nulls().cloned())?)
+            let columns = values
+                .as_struct()
+                .columns()
+                .iter()
+                .map(with_ordered_leaves)
+                .collect::<Result<Vec<_>>>()?;
+            Arc::new(StructArray::try_new(
+                columns.iter().map(field).collect(),
+                columns,
+                values.nulls().cloned(),
+            )?)
         }
         &NUMERIC => key::canonical(values)?,
         &JSON => with_ordered_leaves(&crate::assignment::assign(values, &JSONB)?)?,
-        other if *other == JSONB => {
-            Arc::new(values.as_binary::<i64>().iter().map(|value| value.map(|v| order::sort_key(Json(v)))).collect::<BinaryArray>())
-        }
+        other if *other == JSONB => Arc::new(
+            values
+                .as_binary::<i64>()
+                .iter()
+                .map(|value| value.map(|v| order::sort_key(Json(v))))
+                .collect::<BinaryArray>(),
+        ),
         _ => values.clone(),
     })
 }
@@ -92,12 +124,18 @@ pub(crate) fn pack_by(values: &ArrayRef, order: &[ArrayRef]) -> Result<ArrayRef>
         ..KeyField::ascending(key[0].data_type().clone())
     };
     let columns: Vec<ArrayRef> = order.iter().step_by(3).cloned().collect();
-    packed(&KeyCodec::new(order.chunks(3).map(field).collect())?.encode(&columns, values.len())?, values)
+    packed(
+        &KeyCodec::new(order.chunks(3).map(field).collect())?.encode(&columns, values.len())?,
+        values,
+    )
 }
 
 fn packed(keys: &BinaryArray, values: &ArrayRef) -> Result<ArrayRef> {
     let values = encode(values)?;
-    let packed = keys.iter().zip(&values).map(|(key, value)| Some([key?, value?, &(key?.len() as u32).to_be_bytes()].concat()));
+    let packed = keys
+        .iter()
+        .zip(&values)
+        .map(|(key, value)| Some([key?, value?, &(key?.len() as u32).to_be_bytes()].concat()));
     Ok(Arc::new(packed.collect::<BinaryArray>()))
 }
 

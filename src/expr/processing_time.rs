@@ -3,7 +3,9 @@
 use crate::pg_types::timestamptz;
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
 use eddyline_env::clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +15,9 @@ pub const PROCTIME: &str = "proctime";
 
 /// The function.
 pub fn function() -> Arc<ScalarUDF> {
-    Arc::new(ScalarUDF::from(ProcessingTime { signature: Signature::nullary(Volatility::Volatile) }))
+    Arc::new(ScalarUDF::from(ProcessingTime {
+        signature: Signature::nullary(Volatility::Volatile),
+    }))
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -38,6 +42,9 @@ impl ScalarUDFImpl for ProcessingTime {
         static LATEST: AtomicU64 = AtomicU64::new(0);
         let now = clock::unix_micros();
         let now = LATEST.fetch_max(now, Ordering::Relaxed).max(now);
-        Ok(ColumnarValue::Scalar(ScalarValue::TimestampMicrosecond(Some(now as i64), Some("UTC".into()))))
+        Ok(ColumnarValue::Scalar(ScalarValue::TimestampMicrosecond(
+            Some(now as i64),
+            Some("UTC".into()),
+        )))
     }
 }

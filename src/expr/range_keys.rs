@@ -14,8 +14,9 @@ use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, ExprSchemable, LogicalPlan, Projection, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
-    Window, WindowFrame, WindowFrameBound, WindowFrameUnits, lit, when,
+    ColumnarValue, Expr, ExprSchemable, LogicalPlan, Projection, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, Volatility, Window, WindowFrame, WindowFrameBound, WindowFrameUnits,
+    lit, when,
 };
 use datafusion::physical_expr::window::WindowExpr;
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
@@ -49,7 +50,10 @@ fn within_calendar(micros: i64, reach: i128) -> Result<i64> {
         (i64::MIN | i64::MAX, Some(infinity)) => Ok(infinity as i64 * micros.signum()),
         _ if i128::from(micros).abs() + reach < infinity.unwrap_or(CALENDAR) => Ok(micros),
         _ => {
-            let error = Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range for a RANGE offset in months or years");
+            let error = Error::user(
+                SqlState::DATETIME_OVERFLOW,
+                "timestamp out of range for a RANGE offset in months or years",
+            );
             Err(DataFusionError::External(Box::new(error.with_hint("Give the offset in days."))))
         }
     }
@@ -83,24 +87,32 @@ impl ScalarUDFImpl for RangeKeyFunction {
             _ => i128::from(key),
         };
         Ok(ColumnarValue::Array(match self.form {
-            KeyForm::Calendar { reach } => {
-                cast(&numbers.try_unary::<_, Int64Type, _>(|key| within_calendar(key, reach))?, keys.data_type())?
+            KeyForm::Calendar { reach } => cast(
+                &numbers.try_unary::<_, Int64Type, _>(|key| within_calendar(key, reach))?,
+                keys.data_type(),
+            )?,
+            KeyForm::Integer | KeyForm::Micros => {
+                Arc::new(numbers.unary::<_, Decimal128Type>(wide).with_data_type(WIDE))
             }
-            KeyForm::Integer | KeyForm::Micros => Arc::new(numbers.unary::<_, Decimal128Type>(wide).with_data_type(WIDE)),
         }))
     }
 }
 
 fn offset(bound: &WindowFrameBound) -> Option<&ScalarValue> {
     match bound {
-        WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset) => Some(offset).filter(|offset| !offset.is_null()),
+        WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset) => {
+            Some(offset).filter(|offset| !offset.is_null())
+        }
         WindowFrameBound::CurrentRow => None,
     }
 }
 
 fn range_offsets(call: &WindowFunction) -> impl Iterator<Item = &ScalarValue> {
     let frame = &call.params.window_frame;
-    [&frame.start_bound, &frame.end_bound].into_iter().filter(|_| frame.units == WindowFrameUnits::Range).filter_map(offset)
+    [&frame.start_bound, &frame.end_bound]
+        .into_iter()
+        .filter(|_| frame.units == WindowFrameUnits::Range)
+        .filter_map(offset)
 }
 
 /// The months of an offset, and the rest of it in the unit of the key.
@@ -115,26 +127,51 @@ fn months_and_rest(offset: &ScalarValue) -> Result<(i128, i128)> {
 
 /// The form for calls that share their sort key; `None` if the key can stay.
 fn key_form(calls: &[&WindowFunction], input: &DFSchema) -> Result<Option<KeyForm>> {
-    let Some(key) = calls.iter().find(|call| range_offsets(call).next().is_some()).and_then(|call| call.params.order_by.first()) else {
+    let Some(key) = calls
+        .iter()
+        .find(|call| range_offsets(call).next().is_some())
+        .and_then(|call| call.params.order_by.first())
+    else {
         return Ok(None);
     };
     Ok(match key.expr.get_type(input)? {
         DataType::Timestamp(TimeUnit::Microsecond, _) => {
-            let spans = calls.iter().flat_map(|call| range_offsets(call)).map(months_and_rest).collect::<Result<Vec<_>>>()?;
-            let reach = spans.iter().map(|(months, rest)| months.abs() * 31 * DAY + rest.abs()).max().unwrap_or(0);
-            Some(if spans.iter().all(|(months, _)| *months == 0) { KeyForm::Micros } else { KeyForm::Calendar { reach } })
+            let spans = calls
+                .iter()
+                .flat_map(|call| range_offsets(call))
+                .map(months_and_rest)
+                .collect::<Result<Vec<_>>>()?;
+            let reach = spans
+                .iter()
+                .map(|(months, rest)| months.abs() * 31 * DAY + rest.abs())
+                .max()
+                .unwrap_or(0);
+            Some(if spans.iter().all(|(months, _)| *months == 0) {
+                KeyForm::Micros
+            } else {
+                KeyForm::Calendar { reach }
+            })
         }
         ty => ty.is_signed_integer().then_some(KeyForm::Integer),
     })
 }
 
 /// The call with each offset of its RANGE frame replaced.
-fn with_offsets(call: &WindowFunction, replace: &dyn Fn(&WindowFrameBound, &ScalarValue) -> Result<WindowFrameBound>) -> Result<Expr> {
+fn with_offsets(
+    call: &WindowFunction,
+    replace: &dyn Fn(&WindowFrameBound, &ScalarValue) -> Result<WindowFrameBound>,
+) -> Result<Expr> {
     let mut call = call.clone();
     let frame = &mut call.params.window_frame;
     if frame.units == WindowFrameUnits::Range {
-        let bound = |bound: &WindowFrameBound| offset(bound).map_or_else(|| Ok(bound.clone()), |offset| replace(bound, offset));
-        *frame = WindowFrame::new_bounds(frame.units, bound(&frame.start_bound)?, bound(&frame.end_bound)?);
+        let bound = |bound: &WindowFrameBound| {
+            offset(bound).map_or_else(|| Ok(bound.clone()), |offset| replace(bound, offset))
+        };
+        *frame = WindowFrame::new_bounds(
+            frame.units,
+            bound(&frame.start_bound)?,
+            bound(&frame.end_bound)?,
+        );
     }
     Ok(call.into())
 }
@@ -149,18 +186,25 @@ struct RewrittenCall {
 
 fn rewritten(call: &WindowFunction, form: KeyForm) -> Result<RewrittenCall> {
     let mut call = call.clone();
-    let function = ScalarUDF::from(RangeKeyFunction { form, signature: Signature::any(1, Volatility::Immutable) });
-    let Some(sort) = call.params.order_by.first_mut() else { return Ok(RewrittenCall { call: call.into(), at_infinity: None }) };
+    let function = ScalarUDF::from(RangeKeyFunction {
+        form,
+        signature: Signature::any(1, Volatility::Immutable),
+    });
+    let Some(sort) = call.params.order_by.first_mut() else {
+        return Ok(RewrittenCall { call: call.into(), at_infinity: None });
+    };
     let key = std::mem::take(&mut sort.expr);
     sort.expr = function.call(vec![key.clone()]);
     let frame = &call.params.window_frame;
     let excludes_row = frame.units == WindowFrameUnits::Range
-        && (matches!(frame.start_bound, WindowFrameBound::Following(_)) || matches!(frame.end_bound, WindowFrameBound::Preceding(_)));
+        && (matches!(frame.start_bound, WindowFrameBound::Following(_))
+            || matches!(frame.end_bound, WindowFrameBound::Preceding(_)));
     let mut at_infinity = None;
     if excludes_row && form != KeyForm::Integer {
         let micros = datafusion::logical_expr::cast(key, DataType::Int64);
         let is_infinite = micros.clone().eq(lit(i64::MIN)).or(micros.eq(lit(i64::MAX)));
-        at_infinity = Some((is_infinite, with_offsets(&call, &|_, _| Ok(WindowFrameBound::CurrentRow))?));
+        at_infinity =
+            Some((is_infinite, with_offsets(&call, &|_, _| Ok(WindowFrameBound::CurrentRow))?));
     }
     let call = with_offsets(&call, &|bound, offset| {
         let wide = ScalarValue::Decimal128(Some(months_and_rest(offset)?.1), 38, 0);
@@ -185,9 +229,13 @@ fn window_call(expr: &Expr) -> Option<&WindowFunction> {
 pub fn with_range_keys(plan: LogicalPlan) -> Result<LogicalPlan> {
     let done = plan.map_all_up(|node| {
         let LogicalPlan::Window(window) = &node else { return Ok(Transformed::no(node)) };
-        let calls: Vec<&WindowFunction> = window.window_expr.iter().filter_map(window_call).collect();
-        let Some(form) = key_form(&calls, window.input.schema())? else { return Ok(Transformed::no(node)) };
-        let mut outputs: Vec<Expr> = window.input.schema().columns().into_iter().map(Expr::Column).collect();
+        let calls: Vec<&WindowFunction> =
+            window.window_expr.iter().filter_map(window_call).collect();
+        let Some(form) = key_form(&calls, window.input.schema())? else {
+            return Ok(Transformed::no(node));
+        };
+        let mut outputs: Vec<Expr> =
+            window.input.schema().columns().into_iter().map(Expr::Column).collect();
         let mut computed = Vec::new();
         let mut compute = |call: Expr| {
             let name = format!("eddy_range_call_{}", computed.len());
@@ -197,13 +245,18 @@ pub fn with_range_keys(plan: LogicalPlan) -> Result<LogicalPlan> {
         for (call, field) in calls.iter().zip(&window.schema.fields()[outputs.len()..]) {
             let RewrittenCall { call, at_infinity } = rewritten(call, form)?;
             let value = match at_infinity {
-                Some((is_infinite, other)) => when(is_infinite, compute(other)).otherwise(compute(call))?,
+                Some((is_infinite, other)) => {
+                    when(is_infinite, compute(other)).otherwise(compute(call))?
+                }
                 None => compute(call),
             };
             outputs.push(value.alias(field.name()));
         }
         let input = LogicalPlan::Window(Window::try_new(computed, window.input.clone())?);
-        Ok(Transformed::yes(LogicalPlan::Projection(Projection::try_new(outputs, Arc::new(input))?)))
+        Ok(Transformed::yes(LogicalPlan::Projection(Projection::try_new(
+            outputs,
+            Arc::new(input),
+        )?)))
     });
     Ok(done?.data)
 }
@@ -228,7 +281,10 @@ impl PartitionCall {
         };
         let RewrittenCall { call, at_infinity } = rewritten(call, form)?;
         let at_infinity = match at_infinity {
-            Some((is_infinite, other)) => Some((create_physical_expr(&is_infinite, input, &props, &context)?, compile(&other)?)),
+            Some((is_infinite, other)) => Some((
+                create_physical_expr(&is_infinite, input, &props, &context)?,
+                compile(&other)?,
+            )),
             None => None,
         };
         Ok(PartitionCall { written, call: compile(&call)?, at_infinity })
@@ -242,6 +298,10 @@ impl PartitionCall {
         if is_infinite.as_boolean().true_count() == 0 {
             return Ok(values);
         }
-        Ok(arrow::compute::kernels::zip::zip(is_infinite.as_boolean(), &other.evaluate(partition)?, &values)?)
+        Ok(arrow::compute::kernels::zip::zip(
+            is_infinite.as_boolean(),
+            &other.evaluate(partition)?,
+            &values,
+        )?)
     }
 }

@@ -2,21 +2,26 @@
 //!
 //! One registry for planning, for decoding stored expressions and for batch execution, so that a view and its batch oracle call the same code.
 
-use crate::{casts, dates, extremes, functions, intervals, like_escape, ordered_sets, rounding, scalar_subquery, statistics, time_windows};
+use crate::{
+    casts, dates, extremes, functions, intervals, like_escape, ordered_sets, rounding,
+    scalar_subquery, statistics, time_windows,
+};
 use arrow::datatypes::DataType;
 use datafusion::config::ConfigOptions;
 use datafusion::execution::TaskContext;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::registry::FunctionRegistry;
 use datafusion::logical_expr::{
-    AggregateUDF, ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility, WindowUDF,
+    AggregateUDF, ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    TypeSignature, Volatility, WindowUDF,
 };
 use datafusion::prelude::SessionConfig;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 static STATE: LazyLock<SessionState> = LazyLock::new(|| {
-    let mut state = SessionStateBuilder::new().with_config(session_config()).with_default_features().build();
+    let mut state =
+        SessionStateBuilder::new().with_config(session_config()).with_default_features().build();
     // Deregistering a function removes all its aliases, so remove every replaced function before registering any. A state derived from
     // this one registers each function under all its aliases, in arbitrary order.
     for function in native_functions() {
@@ -40,7 +45,9 @@ static STATE: LazyLock<SessionState> = LazyLock::new(|| {
     for function in ordered_sets::all().into_iter().chain(crate::vector_totals::all()) {
         state.register_udaf(function).expect("the registry takes every function");
     }
-    for function in [crate::frames::function(), crate::time_frames::session(), crate::time_frames::as_of()] {
+    for function in
+        [crate::frames::function(), crate::time_frames::session(), crate::time_frames::as_of()]
+    {
         state.register_udwf(function).expect("the registry takes every function");
     }
     state
@@ -73,7 +80,10 @@ pub fn session_config() -> SessionConfig {
 pub const CELL: &str = "eddy_cell";
 
 fn cell() -> Arc<ScalarUDF> {
-    let signature = Signature::one_of(vec![TypeSignature::Any(1), TypeSignature::Any(2)], Volatility::Immutable);
+    let signature = Signature::one_of(
+        vec![TypeSignature::Any(1), TypeSignature::Any(2)],
+        Volatility::Immutable,
+    );
     Arc::new(ScalarUDF::from(IdentityFunction { signature }))
 }
 
@@ -95,7 +105,10 @@ impl ScalarUDFImpl for IdentityFunction {
         Ok(if let [one] = types { one.clone() } else { DataType::Null })
     }
 
-    fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> datafusion::common::Result<ColumnarValue> {
+    fn invoke_with_args(
+        &self,
+        mut args: ScalarFunctionArgs,
+    ) -> datafusion::common::Result<ColumnarValue> {
         Ok(args.args.swap_remove(0))
     }
 }
@@ -117,8 +130,9 @@ pub fn native_functions() -> Vec<Arc<ScalarUDF>> {
 
 /// Looks up one of [`native_functions`], never a DataFusion function of the same name.
 pub fn native_function(name: &str) -> Option<Arc<ScalarUDF>> {
-    static ALL: LazyLock<HashMap<String, Arc<ScalarUDF>>> =
-        LazyLock::new(|| native_functions().into_iter().map(|f| (f.name().to_owned(), f)).collect());
+    static ALL: LazyLock<HashMap<String, Arc<ScalarUDF>>> = LazyLock::new(|| {
+        native_functions().into_iter().map(|f| (f.name().to_owned(), f)).collect()
+    });
     functions::find(name).or_else(|| ALL.get(name).cloned())
 }
 
@@ -143,13 +157,18 @@ const EXPOSED_DATAFUSION_FUNCTIONS: [&str; 15] = [
 
 /// A scalar function that statements may call. DataFusion has many more, some with PostgreSQL's names but other semantics.
 pub fn callable(name: &str) -> Option<Arc<ScalarUDF>> {
-    EXPOSED_DATAFUSION_FUNCTIONS.contains(&name).then(|| scalar(name)).flatten().or_else(|| native_function(name))
+    EXPOSED_DATAFUSION_FUNCTIONS
+        .contains(&name)
+        .then(|| scalar(name))
+        .flatten()
+        .or_else(|| native_function(name))
 }
 
 /// The names of functions that statements may call, for hints.
 pub fn callable_names() -> Vec<String> {
     let ours = native_functions().into_iter().map(|f| f.name().to_owned());
-    ours.filter(|name| name.starts_with(|c: char| c.is_alphabetic()) && !name.starts_with("eddy_")).collect()
+    ours.filter(|name| name.starts_with(|c: char| c.is_alphabetic()) && !name.starts_with("eddy_"))
+        .collect()
 }
 
 /// A scalar function by its lower-case name: what stored plans refer to.
@@ -175,11 +194,21 @@ mod tests {
     fn a_state_built_from_this_one_has_the_same_functions() {
         let built = SessionStateBuilder::new_from_existing(session_state().clone()).build();
         for function in native_functions() {
-            assert!(Arc::ptr_eq(&scalar(function.name()).unwrap(), &built.scalar_functions()[function.name()]), "{}", function.name());
+            assert!(
+                Arc::ptr_eq(
+                    &scalar(function.name()).unwrap(),
+                    &built.scalar_functions()[function.name()]
+                ),
+                "{}",
+                function.name()
+            );
         }
         for function in extremes::all() {
             assert!(
-                Arc::ptr_eq(&aggregate(function.name()).unwrap(), &built.aggregate_functions()[function.name()]),
+                Arc::ptr_eq(
+                    &aggregate(function.name()).unwrap(),
+                    &built.aggregate_functions()[function.name()]
+                ),
                 "{}",
                 function.name()
             );

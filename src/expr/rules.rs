@@ -10,15 +10,23 @@ use crate::walk::WalkTree;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, FunctionalDependencies, NullEquality, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{Aggregate, BinaryExpr, Distinct, Expr, LogicalPlan, Operator, Projection};
+use datafusion::logical_expr::{
+    Aggregate, BinaryExpr, Distinct, Expr, LogicalPlan, Operator, Projection,
+};
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use std::sync::Arc;
 
 /// Rules without which some plans cannot run.
-pub const REQUIRED: [&str; 6] =
-    ["replace_distinct_aggregate", "eliminate_limit", "join_selection", "EnsureRequirements", "EnsureCooperative", "SanityCheckPlan"];
+pub const REQUIRED: [&str; 6] = [
+    "replace_distinct_aggregate",
+    "eliminate_limit",
+    "join_selection",
+    "EnsureRequirements",
+    "EnsureCooperative",
+    "SanityCheckPlan",
+];
 
 /// Logical rules that make plans faster.
 pub const LOGICAL: [&str; 10] = [
@@ -42,25 +50,41 @@ pub const PHYSICAL: [&str; 2] = ["ProjectionPushdown", "CombinePartialFinalAggre
 /// The required logical rules and the chosen optional ones, in DataFusion's order.
 pub fn logical(is_chosen: &dyn Fn(&str) -> bool) -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
-    rules.retain(|rule| REQUIRED.contains(&rule.name()) || (LOGICAL.contains(&rule.name()) && is_chosen(rule.name())));
+    rules.retain(|rule| {
+        REQUIRED.contains(&rule.name())
+            || (LOGICAL.contains(&rule.name()) && is_chosen(rule.name()))
+    });
     rules.into_iter().map(|rule| Arc::new(GuardedRule(rule)) as _).collect()
 }
 
 /// Removes the columns that a cost-based rewrite has left unused.
-pub fn prune_columns(plan: Transformed<LogicalPlan>, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
+pub fn prune_columns(
+    plan: Transformed<LogicalPlan>,
+    config: &dyn OptimizerConfig,
+) -> Result<LogicalPlan> {
     if !plan.transformed {
         return Ok(plan.data);
     }
-    Optimizer::with_rules(logical(&|rule| rule == "optimize_projections")).optimize(plan.data, config, |_, _| {})
+    Optimizer::with_rules(logical(&|rule| rule == "optimize_projections")).optimize(
+        plan.data,
+        config,
+        |_, _| {},
+    )
 }
 
 /// The same for physical rules. `enforcement` places sorts and exchanges instead of `EnsureRequirements`, which trusts unproven sort orders.
 pub fn physical(is_chosen: &dyn Fn(&str) -> bool, enforcement: PhysicalRule) -> Vec<PhysicalRule> {
     let mut rules = PhysicalOptimizer::new().rules;
-    rules.retain(|rule| REQUIRED.contains(&rule.name()) || (PHYSICAL.contains(&rule.name()) && is_chosen(rule.name())));
+    rules.retain(|rule| {
+        REQUIRED.contains(&rule.name())
+            || (PHYSICAL.contains(&rule.name()) && is_chosen(rule.name()))
+    });
     // Projections are merged first: afterwards operators are no longer adjacent.
     let merging = rules.extract_if(.., |rule| rule.name() == "ProjectionPushdown").last();
-    let place = rules.iter().position(|rule| rule.name() == "EnsureRequirements").expect("DataFusion has this rule");
+    let place = rules
+        .iter()
+        .position(|rule| rule.name() == "EnsureRequirements")
+        .expect("DataFusion has this rule");
     rules.splice(place..=place, merging.into_iter().chain([enforcement]));
     rules
 }
@@ -81,33 +105,56 @@ impl OptimizerRule for GuardedRule {
         self.0.apply_order()
     }
 
-    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+    fn rewrite(
+        &self,
+        plan: LogicalPlan,
+        config: &dyn OptimizerConfig,
+    ) -> Result<Transformed<LogicalPlan>> {
         match (self.name(), plan) {
             ("push_down_filter", plan) if security_barrier::is_filtered(&plan) => {
                 security_barrier::push_leakproof(plan, |plan| self.0.rewrite(plan, config))
             }
-            ("eliminate_cross_join", plan) => self.0.rewrite(null_safe_joins::fenced(plan)?, config),
+            ("eliminate_cross_join", plan) => {
+                self.0.rewrite(null_safe_joins::fenced(plan)?, config)
+            }
             ("extract_equijoin_predicate", LogicalPlan::Join(join))
                 if join.null_equality == NullEquality::NullEqualsNull && !join.on.is_empty() =>
             {
                 let known = join.on.len();
-                Ok(self.0.rewrite(LogicalPlan::Join(join), config)?.update_data(|plan| null_safe_joins::with_strict_keys(plan, known)))
+                Ok(self
+                    .0
+                    .rewrite(LogicalPlan::Join(join), config)?
+                    .update_data(|plan| null_safe_joins::with_strict_keys(plan, known)))
             }
             // It would move a constant condition below the aggregate.
             ("push_down_filter", plan) if filters_total(&plan) => Ok(Transformed::no(plan)),
             // These two trust functional dependencies, which DataFusion keeps through Unnest and outer joins.
-            ("replace_distinct_aggregate", LogicalPlan::Distinct(Distinct::All(input))) if !input.schema().fields().is_empty() => {
-                Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(input.clone(), columns(&input), Vec::new())?)))
+            ("replace_distinct_aggregate", LogicalPlan::Distinct(Distinct::All(input)))
+                if !input.schema().fields().is_empty() =>
+            {
+                Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(
+                    input.clone(),
+                    columns(&input),
+                    Vec::new(),
+                )?)))
             }
             ("optimize_projections", plan) if plan.has(groups_dependent_columns) => {
                 self.0.rewrite(plan.map_up(without_dependencies)?.data, config)
             }
             // It would move a window call that occurs twice into a projection.
-            ("common_sub_expression_eliminate", plan) if plan.has(may_repeat_window_call) => Ok(Transformed::no(plan)),
+            ("common_sub_expression_eliminate", plan) if plan.has(may_repeat_window_call) => {
+                Ok(Transformed::no(plan))
+            }
             ("simplify_expressions", plan) => {
-                let Transformed { data, transformed: is_shielded, .. } = with_expressions(plan, shielded)?;
-                let simplified = self.0.rewrite(data, config)?.transform_data(date_bounds::without_casts)?;
-                if is_shielded { with_expressions(simplified.data, unshielded) } else { Ok(simplified) }
+                let Transformed { data, transformed: is_shielded, .. } =
+                    with_expressions(plan, shielded)?;
+                let simplified =
+                    self.0.rewrite(data, config)?.transform_data(date_bounds::without_casts)?;
+                if is_shielded {
+                    with_expressions(simplified.data, unshielded)
+                } else {
+                    Ok(simplified)
+                }
             }
             (_, plan) => self.0.rewrite(plan, config),
         }
@@ -118,15 +165,19 @@ impl OptimizerRule for GuardedRule {
 fn filters_total(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Filter(filter) => filters_total(&filter.input),
-        LogicalPlan::Aggregate(aggregate) => matches!(aggregate.group_expr[..], [] | [Expr::GroupingSet(_)]),
+        LogicalPlan::Aggregate(aggregate) => {
+            matches!(aggregate.group_expr[..], [] | [Expr::GroupingSet(_)])
+        }
         _ => false,
     }
 }
 
 fn may_repeat_window_call(plan: &LogicalPlan) -> bool {
     let LogicalPlan::Window(window) = plan else { return false };
-    let calls: Vec<Expr> = window.window_expr.iter().map(|call| call.clone().unalias_nested().data).collect();
-    matches!(*window.input, LogicalPlan::Window(_)) || (1..calls.len()).any(|at| calls[..at].contains(&calls[at]))
+    let calls: Vec<Expr> =
+        window.window_expr.iter().map(|call| call.clone().unalias_nested().data).collect();
+    matches!(*window.input, LogicalPlan::Window(_))
+        || (1..calls.len()).any(|at| calls[..at].contains(&calls[at]))
 }
 
 fn columns(plan: &LogicalPlan) -> Vec<Expr> {
@@ -138,21 +189,33 @@ fn groups_dependent_columns(plan: &LogicalPlan) -> bool {
 }
 
 fn without_dependencies(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    let (true, LogicalPlan::Aggregate(Aggregate { input, .. })) = (groups_dependent_columns(&plan), &mut plan) else {
+    let (true, LogicalPlan::Aggregate(Aggregate { input, .. })) =
+        (groups_dependent_columns(&plan), &mut plan)
+    else {
         return Ok(Transformed::no(plan));
     };
-    let schema = DFSchema::clone(input.schema()).with_functional_dependencies(FunctionalDependencies::empty())?;
-    *input = Arc::new(LogicalPlan::Projection(Projection::try_new_with_schema(columns(input), input.clone(), Arc::new(schema))?));
+    let schema = DFSchema::clone(input.schema())
+        .with_functional_dependencies(FunctionalDependencies::empty())?;
+    *input = Arc::new(LogicalPlan::Projection(Projection::try_new_with_schema(
+        columns(input),
+        input.clone(),
+        Arc::new(schema),
+    )?));
     Ok(Transformed::yes(plan))
 }
 
 /// An alias, which the simplifier does not look through.
 const SHIELD: &str = "\u{1}shield";
 
-fn with_expressions(plan: LogicalPlan, rewrite: fn(Expr) -> Result<Transformed<Expr>>) -> Result<Transformed<LogicalPlan>> {
+fn with_expressions(
+    plan: LogicalPlan,
+    rewrite: fn(Expr) -> Result<Transformed<Expr>>,
+) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&plan);
     plan.map_expressions(|expr| {
-        if !expr.has(|part| may_become_list(part) || is_shield(part)) || matches!(expr, Expr::GroupingSet(_)) {
+        if !expr.has(|part| may_become_list(part) || is_shield(part))
+            || matches!(expr, Expr::GroupingSet(_))
+        {
             return Ok(Transformed::no(expr));
         }
         let name = names.save(&expr);
@@ -163,7 +226,10 @@ fn with_expressions(plan: LogicalPlan, rewrite: fn(Expr) -> Result<Transformed<E
 fn may_become_list(expr: &Expr) -> bool {
     match expr {
         Expr::ScalarFunction(call) => matches!(call.name(), "eddy_any" | "eddy_all"),
-        other => matches!(other, Expr::InList(_) | Expr::Not(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. })),
+        other => matches!(
+            other,
+            Expr::InList(_) | Expr::Not(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. })
+        ),
     }
 }
 
@@ -186,11 +252,17 @@ fn shielded(expr: Expr) -> Result<Transformed<Expr>> {
         let in_chain = is_or(&parent);
         datafusion::common::tree_node::TreeNode::map_children(parent, |child| {
             let is_apart = may_become_list(&child) && !(in_chain && is_or(&child));
-            Ok(if is_apart { Transformed::yes(child.alias(SHIELD)) } else { Transformed::no(child) })
+            Ok(if is_apart {
+                Transformed::yes(child.alias(SHIELD))
+            } else {
+                Transformed::no(child)
+            })
         })
     })
 }
 
 fn unshielded(expr: Expr) -> Result<Transformed<Expr>> {
-    expr.map_up(|part| Ok(if is_shield(&part) { Transformed::yes(part.unalias()) } else { Transformed::no(part) }))
+    expr.map_up(|part| {
+        Ok(if is_shield(&part) { Transformed::yes(part.unalias()) } else { Transformed::no(part) })
+    })
 }

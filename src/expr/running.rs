@@ -45,7 +45,10 @@ fn is_number(data_type: &DataType, sum: &DataType) -> bool {
     match (data_type, sum) {
         (DataType::Decimal128(_, a), DataType::Decimal128(_, b)) => a == b,
         (DataType::Float64, DataType::Float64) | (&NUMERIC, &NUMERIC) => true,
-        (DataType::Int16 | DataType::Int32 | DataType::Int64, DataType::Int16 | DataType::Int32 | DataType::Int64) => true,
+        (
+            DataType::Int16 | DataType::Int32 | DataType::Int64,
+            DataType::Int16 | DataType::Int32 | DataType::Int64,
+        ) => true,
         _ => false,
     }
 }
@@ -70,7 +73,9 @@ pub(crate) fn running(expr: &Expr, input: &Schema, output: &DataType) -> Option<
     };
     let number = || column().filter(|c| is_number(input.field(*c).data_type(), output));
     let what = match function.fun.name() {
-        "count" if matches!(params.args.as_slice(), [Expr::Literal(value, _)] if !value.is_null()) => CumulativeFunction::Count(None),
+        "count" if matches!(params.args.as_slice(), [Expr::Literal(value, _)] if !value.is_null()) => {
+            CumulativeFunction::Count(None)
+        }
         "count" => CumulativeFunction::Count(Some(column()?)),
         "sum" => CumulativeFunction::Sum(number()?),
         "min" => CumulativeFunction::Min(number()?),
@@ -80,11 +85,17 @@ pub(crate) fn running(expr: &Expr, input: &Schema, output: &DataType) -> Option<
     let unbounded = |value: &ScalarValue| value.is_null();
     let frame = &params.window_frame;
     let until = match (&frame.start_bound, &frame.end_bound) {
-        (WindowFrameBound::Preceding(n), WindowFrameBound::CurrentRow) if unbounded(n) => match frame.units {
-            WindowFrameUnits::Rows => CumulativeFrameEnd::Row,
-            WindowFrameUnits::Range | WindowFrameUnits::Groups => CumulativeFrameEnd::Peers,
-        },
-        (WindowFrameBound::Preceding(n), WindowFrameBound::Following(m)) if unbounded(n) && unbounded(m) => CumulativeFrameEnd::End,
+        (WindowFrameBound::Preceding(n), WindowFrameBound::CurrentRow) if unbounded(n) => {
+            match frame.units {
+                WindowFrameUnits::Rows => CumulativeFrameEnd::Row,
+                WindowFrameUnits::Range | WindowFrameUnits::Groups => CumulativeFrameEnd::Peers,
+            }
+        }
+        (WindowFrameBound::Preceding(n), WindowFrameBound::Following(m))
+            if unbounded(n) && unbounded(m) =>
+        {
+            CumulativeFrameEnd::End
+        }
         _ => return None,
     };
     Some(CumulativeWindow { what, until })

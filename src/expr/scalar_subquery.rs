@@ -4,14 +4,19 @@ use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{Result, exec_err};
 use datafusion::error::DataFusionError;
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
 use eddyline_types::{Error, SqlState};
 use std::sync::{Arc, LazyLock};
 
 /// `eddy_single(rows, value)`: returns the value, or fails if there is more than one row.
 pub fn function() -> Arc<ScalarUDF> {
-    static FUNCTION: LazyLock<Arc<ScalarUDF>> =
-        LazyLock::new(|| Arc::new(ScalarUDF::from(SingleRowFunction { signature: Signature::any(2, Volatility::Immutable) })));
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+        Arc::new(ScalarUDF::from(SingleRowFunction {
+            signature: Signature::any(2, Volatility::Immutable),
+        }))
+    });
     FUNCTION.clone()
 }
 
@@ -35,10 +40,15 @@ impl ScalarUDFImpl for SingleRowFunction {
 
     fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let rows = args.args[0].to_array(args.number_rows)?;
-        let Some(rows) = rows.as_primitive_opt::<Int64Type>() else { return exec_err!("the row count must be a bigint") };
+        let Some(rows) = rows.as_primitive_opt::<Int64Type>() else {
+            return exec_err!("the row count must be a bigint");
+        };
         if arrow::compute::max(rows).is_some_and(|most| most > 1) {
             let message = "more than one row returned by a subquery used as an expression";
-            return Err(DataFusionError::External(Box::new(Error::user(SqlState::CARDINALITY_VIOLATION, message))));
+            return Err(DataFusionError::External(Box::new(Error::user(
+                SqlState::CARDINALITY_VIOLATION,
+                message,
+            ))));
         }
         Ok(args.args.swap_remove(1))
     }

@@ -10,8 +10,16 @@ use std::sync::Arc;
 pub const STATEMENT_TIME: &str = "eddy_statement_time";
 
 pub(crate) fn function() -> Arc<ScalarUDF> {
-    let time = || ScalarValue::TimestampMicrosecond(Some(StatementTime::current().statement as i64), Some("UTC".into()));
+    let time = || {
+        ScalarValue::TimestampMicrosecond(
+            Some(StatementTime::current().statement as i64),
+            Some("UTC".into()),
+        )
+    };
     let signature = Signature::nullary(Volatility::Stable);
     let evaluate = Arc::new(move |_: &[ColumnarValue]| Ok(ColumnarValue::Scalar(time())));
-    Arc::new(SimpleScalarUDF::new_with_signature(STATEMENT_TIME, signature, timestamptz(), evaluate).into())
+    Arc::new(
+        SimpleScalarUDF::new_with_signature(STATEMENT_TIME, signature, timestamptz(), evaluate)
+            .into(),
+    )
 }

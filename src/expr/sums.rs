@@ -10,14 +10,21 @@ use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF, Signature, Volatility,
+    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF,
+    Signature, Volatility,
 };
 use eddyline_types::numeric::{self, NUMERIC, Numeric, NumericReader, NumericSum};
 use std::collections::HashMap;
 use std::sync::Arc;
 
 pub(crate) fn function() -> Arc<AggregateUDF> {
-    Arc::new(SumFunction { inner: sum_udaf(), signature: Signature::user_defined(Volatility::Immutable) }.into())
+    Arc::new(
+        SumFunction {
+            inner: sum_udaf(),
+            signature: Signature::user_defined(Volatility::Immutable),
+        }
+        .into(),
+    )
 }
 
 fn external(error: eddyline_types::Error) -> DataFusionError {
@@ -47,8 +54,12 @@ impl AggregateUDFImpl for SumFunction {
         if types == [NUMERIC] {
             return Ok(types.to_vec());
         }
-        let fields = Vec::from_iter(types.iter().map(|of| Arc::new(Field::new("", of.clone(), true))));
-        Ok(fields_with_udf(&fields, self.inner.as_ref())?.iter().map(|field| field.data_type().clone()).collect())
+        let fields =
+            Vec::from_iter(types.iter().map(|of| Arc::new(Field::new("", of.clone(), true))));
+        Ok(fields_with_udf(&fields, self.inner.as_ref())?
+            .iter()
+            .map(|field| field.data_type().clone())
+            .collect())
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
@@ -60,18 +71,29 @@ impl AggregateUDFImpl for SumFunction {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        if is_own(args.return_type()) { Ok(Box::new(FrameSum::new(&args, false))) } else { self.inner.accumulator(args) }
+        if is_own(args.return_type()) {
+            Ok(Box::new(FrameSum::new(&args, false)))
+        } else {
+            self.inner.accumulator(args)
+        }
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        if is_own(args.return_type()) { Ok(Box::new(FrameSum::new(&args, true))) } else { self.inner.create_sliding_accumulator(args) }
+        if is_own(args.return_type()) {
+            Ok(Box::new(FrameSum::new(&args, true)))
+        } else {
+            self.inner.create_sliding_accumulator(args)
+        }
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
         !args.is_distinct
     }
 
-    fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+    fn create_groups_accumulator(
+        &self,
+        args: AccumulatorArgs,
+    ) -> Result<Box<dyn GroupsAccumulator>> {
         match args.return_type().clone() {
             output if is_own(&output) => Ok(Box::new(GroupSums { output, sums: Vec::new() })),
             _ => self.inner.create_groups_accumulator(args),
@@ -95,7 +117,9 @@ fn accumulate(
     group_of: impl Fn(usize) -> usize,
 ) -> Result<()> {
     let reader = NumericReader::new(values).map_err(external)?;
-    for row in (0..values.len()).filter(|row| selected.is_none_or(|selected| selected.is_valid(*row))) {
+    for row in
+        (0..values.len()).filter(|row| selected.is_none_or(|selected| selected.is_valid(*row)))
+    {
         let sum = &mut sums[group_of(row)];
         if !sum.as_mut().is_some_and(|sum| reader.add_narrow(row, sum)) {
             *sum = Some(sum.take().unwrap_or_default().add(&reader.get(row)).map_err(external)?);
@@ -106,7 +130,9 @@ fn accumulate(
 
 /// The rows that are not NULL and pass a filter.
 fn selection(values: &dyn Array, filter: Option<&BooleanArray>) -> Option<NullBuffer> {
-    let passes = filter.and_then(|filter| NullBuffer::union(Some(&filter.values().clone().into()), filter.nulls()));
+    let passes = filter.and_then(|filter| {
+        NullBuffer::union(Some(&filter.values().clone().into()), filter.nulls())
+    });
     NullBuffer::union(values.nulls(), passes.as_ref())
 }
 
@@ -116,9 +142,17 @@ struct GroupSums {
 }
 
 impl GroupsAccumulator for GroupSums {
-    fn update_batch(&mut self, values: &[ArrayRef], groups: &[usize], filter: Option<&BooleanArray>, count: usize) -> Result<()> {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        groups: &[usize],
+        filter: Option<&BooleanArray>,
+        count: usize,
+    ) -> Result<()> {
         self.sums.resize(count, None);
-        accumulate(&mut self.sums, &values[0], selection(&values[0], filter).as_ref(), |row| groups[row])
+        accumulate(&mut self.sums, &values[0], selection(&values[0], filter).as_ref(), |row| {
+            groups[row]
+        })
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
@@ -126,14 +160,19 @@ impl GroupsAccumulator for GroupSums {
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        numeric::collect(emit_to.take_needed(&mut self.sums).into_iter().map(Ok), &self.output).map_err(external)
+        numeric::collect(emit_to.take_needed(&mut self.sums).into_iter().map(Ok), &self.output)
+            .map_err(external)
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
         Ok(vec![self.evaluate(emit_to)?])
     }
 
-    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+    fn convert_to_state(
+        &self,
+        values: &[ArrayRef],
+        filter: Option<&BooleanArray>,
+    ) -> Result<Vec<ArrayRef>> {
         let all = crate::assignment::assign(&values[0], &self.output).map_err(external)?;
         let Some(selected) = selection(&all, filter) else { return Ok(vec![all]) };
         Ok(vec![arrow::compute::nullif(&all, &BooleanArray::new(!selected.inner(), None))?])
@@ -172,7 +211,9 @@ impl FrameSum {
             return Ok(());
         }
         let reader = NumericReader::new(values).map_err(external)?;
-        for value in (0..values.len()).filter(|row| values.is_valid(*row)).map(|row| reader.get(row)) {
+        for value in
+            (0..values.len()).filter(|row| values.is_valid(*row)).map(|row| reader.get(row))
+        {
             let is_repeated = self.occurrences.as_mut().is_some_and(|occurrences| {
                 let count = occurrences.entry(value.clone()).or_default();
                 *count += weight;
@@ -208,15 +249,25 @@ impl Accumulator for FrameSum {
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         let Some(occurrences) = &self.occurrences else { return Ok(vec![self.evaluate()?]) };
-        let values = numeric::collect(occurrences.keys().cloned().map(Some).map(Ok), &self.output).map_err(external)?;
-        Ok(vec![datafusion::common::utils::SingleRowListArrayBuilder::new(values).build_list_scalar()])
+        let values = numeric::collect(occurrences.keys().cloned().map(Some).map(Ok), &self.output)
+            .map_err(external)?;
+        Ok(vec![
+            datafusion::common::utils::SingleRowListArrayBuilder::new(values).build_list_scalar(),
+        ])
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        ScalarValue::try_from_array(&numeric::collect([self.sum.total()], &self.output).map_err(external)?, 0)
+        ScalarValue::try_from_array(
+            &numeric::collect([self.sum.total()], &self.output).map_err(external)?,
+            0,
+        )
     }
 
     fn size(&self) -> usize {
-        size_of::<Self>() + self.occurrences.as_ref().map_or(0, |occurrences| occurrences.capacity() * size_of::<(Numeric, i64)>())
+        size_of::<Self>()
+            + self
+                .occurrences
+                .as_ref()
+                .map_or(0, |occurrences| occurrences.capacity() * size_of::<(Numeric, i64)>())
     }
 }

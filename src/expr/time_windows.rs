@@ -4,12 +4,19 @@
 
 use crate::assignment::assign;
 use crate::pg_types::TIMESTAMP;
-use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, TimestampMicrosecondArray, TimestampMicrosecondBuilder};
-use arrow::datatypes::{DataType, Field, IntervalMonthDayNano, IntervalMonthDayNanoType, TimestampMicrosecondType};
+use arrow::array::{
+    Array, ArrayRef, AsArray, ListBuilder, TimestampMicrosecondArray, TimestampMicrosecondBuilder,
+};
+use arrow::datatypes::{
+    DataType, Field, IntervalMonthDayNano, IntervalMonthDayNanoType, TimestampMicrosecondType,
+};
 use chrono::{DateTime, Datelike, Months, NaiveDate, NaiveDateTime};
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature,
+    Volatility,
+};
 use eddyline_types::time_zone::Zone;
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
@@ -27,11 +34,21 @@ pub const FIRST_WINDOW: &str = "eddy_first_window";
 /// All functions.
 pub fn all() -> Vec<Arc<ScalarUDF>> {
     let function = |(name, arguments, result): (&'static str, usize, WindowResult)| {
-        let signature = Signature::one_of(vec![TypeSignature::Any(arguments), TypeSignature::Any(arguments + 2)], Volatility::Immutable);
+        let signature = Signature::one_of(
+            vec![TypeSignature::Any(arguments), TypeSignature::Any(arguments + 2)],
+            Volatility::Immutable,
+        );
         Arc::new(ScalarUDF::from(TimeWindow { name, result, signature }))
     };
     use WindowResult::{End, First, Start, Starts};
-    [("eddy_tumble", 2, Start), ("eddy_hop", 3, Starts), (WINDOW_END, 3, End), (FIRST_WINDOW, 3, First)].map(function).into()
+    [
+        ("eddy_tumble", 2, Start),
+        ("eddy_hop", 3, Starts),
+        (WINDOW_END, 3, End),
+        (FIRST_WINDOW, 3, First),
+    ]
+    .map(function)
+    .into()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -55,7 +72,10 @@ fn bound(of: &DataType) -> Result<DataType> {
         DataType::Timestamp(..) => Ok(of.clone()),
         DataType::Date32 | DataType::Null => Ok(TIMESTAMP),
         other => {
-            let message = format!("the time column of a window must be a date or timestamp, not of type {}", crate::pg_types::name(other));
+            let message = format!(
+                "the time column of a window must be a date or timestamp, not of type {}",
+                crate::pg_types::name(other)
+            );
             Err(external(Error::user(SqlState::DATATYPE_MISMATCH, message)))
         }
     }
@@ -79,7 +99,10 @@ impl WindowSpan {
             (0, micros) if micros > 0 => Ok(WindowSpan::Micros(micros)),
             (months, 0) if months > 0 => Ok(WindowSpan::Months(months)),
             _ => {
-                let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, "the size of a window must be positive");
+                let error = Error::user(
+                    SqlState::INVALID_PARAMETER_VALUE,
+                    "the size of a window must be positive",
+                );
                 Err(external(error.with_hint("Write months, or days and smaller units, not both.")))
             }
         }
@@ -93,7 +116,11 @@ impl WindowSpan {
                 let date = time(at)?;
                 let month = i64::from(date.year()) * 12 + i64::from(date.month0()) - 1970 * 12;
                 let first = month.div_euclid(size) * size + 1970 * 12;
-                let day = NaiveDate::from_ymd_opt(first.div_euclid(12) as i32, first.rem_euclid(12) as u32 + 1, 1)?;
+                let day = NaiveDate::from_ymd_opt(
+                    first.div_euclid(12) as i32,
+                    first.rem_euclid(12) as u32 + 1,
+                    1,
+                )?;
                 Some(day.and_hms_opt(0, 0, 0)?.and_utc().timestamp_micros())
             }
         }
@@ -102,21 +129,34 @@ impl WindowSpan {
     fn add(self, at: i64) -> Option<i64> {
         match self {
             WindowSpan::Micros(size) => at.checked_add(size),
-            WindowSpan::Months(size) => Some(time(at)?.checked_add_months(Months::new(size as u32))?.and_utc().timestamp_micros()),
+            WindowSpan::Months(size) => Some(
+                time(at)?
+                    .checked_add_months(Months::new(size as u32))?
+                    .and_utc()
+                    .timestamp_micros(),
+            ),
         }
     }
 
     fn subtract(self, at: i64) -> Option<i64> {
         match self {
             WindowSpan::Micros(size) => at.checked_sub(size),
-            WindowSpan::Months(size) => Some(time(at)?.checked_sub_months(Months::new(size as u32))?.and_utc().timestamp_micros()),
+            WindowSpan::Months(size) => Some(
+                time(at)?
+                    .checked_sub_months(Months::new(size as u32))?
+                    .and_utc()
+                    .timestamp_micros(),
+            ),
         }
     }
 }
 
 /// The days and smaller units of an interval.
 fn fixed_micros(value: IntervalMonthDayNano) -> Result<i64> {
-    i64::from(value.days).checked_mul(DAY).and_then(|days| days.checked_add(value.nanoseconds / 1000)).ok_or_else(out_of_range)
+    i64::from(value.days)
+        .checked_mul(DAY)
+        .and_then(|days| days.checked_add(value.nanoseconds / 1000))
+        .ok_or_else(out_of_range)
 }
 
 /// An infinite time is in no window, and no window starts or ends at one.
@@ -142,17 +182,27 @@ struct WindowGrid {
 }
 
 impl WindowGrid {
-    fn new(slide: WindowSpan, size: WindowSpan, offset: IntervalMonthDayNano, zone: Option<Zone>) -> Result<Self> {
+    fn new(
+        slide: WindowSpan,
+        size: WindowSpan,
+        offset: IntervalMonthDayNano,
+        zone: Option<Zone>,
+    ) -> Result<Self> {
         /// 2025-01-01.
         const ALIGNED_AT: i64 = 1_735_689_600_000_000;
         if offset.months != 0 {
-            return Err(external(Error::user(SqlState::INVALID_PARAMETER_VALUE, "the offset of a window cannot have months")));
+            return Err(external(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "the offset of a window cannot have months",
+            )));
         }
         let offset = fixed_micros(offset)?;
         Ok(match (zone, slide) {
             // Short windows keep their length when clocks change, and a repeated hour gets its own.
             (Some(zone), WindowSpan::Micros(..=HOUR)) => {
-                let offset = offset.checked_sub(zone.to_local(ALIGNED_AT) - ALIGNED_AT).ok_or_else(out_of_range)?;
+                let offset = offset
+                    .checked_sub(zone.to_local(ALIGNED_AT) - ALIGNED_AT)
+                    .ok_or_else(out_of_range)?;
                 WindowGrid { slide, size, offset, zone: None }
             }
             _ => WindowGrid { slide, size, offset, zone },
@@ -164,7 +214,8 @@ impl WindowGrid {
         let local = finite(bound.checked_add(self.offset)?)?;
         let Some(zone) = self.zone else { return Some(local) };
         let later = zone.to_instant(local);
-        let earlier = local.checked_sub(i64::from(zone.offset_at(later.checked_sub(DAY)?)) * 1_000_000)?;
+        let earlier =
+            local.checked_sub(i64::from(zone.offset_at(later.checked_sub(DAY)?)) * 1_000_000)?;
         Some(if zone.to_local(earlier) == local { earlier } else { later })
     }
 
@@ -203,24 +254,40 @@ impl TimeWindow {
     /// The windows of each row; `None` where an argument is NULL.
     fn grids(args: &ScalarFunctionArgs) -> Result<impl Fn(usize) -> Result<Option<WindowGrid>>> {
         let (spans, zone) = match &args.args[1..] {
-            [spans @ .., ColumnarValue::Scalar(zone)] if spans.len() > 1 && zone.try_as_str().is_some() => {
+            [spans @ .., ColumnarValue::Scalar(zone)]
+                if spans.len() > 1 && zone.try_as_str().is_some() =>
+            {
                 (spans, zone.try_as_str().flatten())
             }
             spans => (spans, None),
         };
         let has_offset = zone.is_some();
-        let zone = zone.filter(|name| *name != "UTC").map(Zone::named).transpose().map_err(external)?;
+        let zone =
+            zone.filter(|name| *name != "UTC").map(Zone::named).transpose().map_err(external)?;
         let is_constant = spans.iter().all(|span| matches!(span, ColumnarValue::Scalar(_)));
         let one = |arg: &ColumnarValue| {
             let array = arg.to_array(if is_constant { 1 } else { args.number_rows })?;
-            let wrong = || external(Error::user(SqlState::DATATYPE_MISMATCH, "the size of a window must be an INTERVAL"));
+            let wrong = || {
+                external(Error::user(
+                    SqlState::DATATYPE_MISMATCH,
+                    "the size of a window must be an INTERVAL",
+                ))
+            };
             array.as_primitive_opt::<IntervalMonthDayNanoType>().cloned().ok_or_else(wrong)
         };
         let spans = spans.iter().map(one).collect::<Result<Vec<_>>>()?;
         let of_row = move |row: usize| {
             let size = spans.len() - 1 - usize::from(has_offset);
-            let offset = if has_offset { spans[size + 1].value(row) } else { IntervalMonthDayNano::ZERO };
-            let grid = || WindowGrid::new(WindowSpan::of(spans[0].value(row))?, WindowSpan::of(spans[size].value(row))?, offset, zone);
+            let offset =
+                if has_offset { spans[size + 1].value(row) } else { IntervalMonthDayNano::ZERO };
+            let grid = || {
+                WindowGrid::new(
+                    WindowSpan::of(spans[0].value(row))?,
+                    WindowSpan::of(spans[size].value(row))?,
+                    offset,
+                    zone,
+                )
+            };
             spans.iter().all(|span| span.is_valid(row)).then(grid).transpose()
         };
         let constant = is_constant.then(|| of_row(0).ok()).flatten();
@@ -253,23 +320,32 @@ impl ScalarUDFImpl for TimeWindow {
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
         let of = bound(&types[0])?;
-        Ok(if self.result == WindowResult::Starts { DataType::List(Arc::new(Field::new_list_field(of, true))) } else { of })
+        Ok(if self.result == WindowResult::Starts {
+            DataType::List(Arc::new(Field::new_list_field(of, true)))
+        } else {
+            of
+        })
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let times = args.args[0].to_array(args.number_rows)?;
         let of = bound(times.data_type())?;
-        let times = if *times.data_type() == of { times } else { assign(&times, &of).map_err(external)? };
+        let times =
+            if *times.data_type() == of { times } else { assign(&times, &of).map_err(external)? };
         let times = times.as_primitive::<TimestampMicrosecondType>();
         let grids = Self::grids(&args)?;
         let grid = |row: usize| if times.is_valid(row) { grids(row) } else { Ok(None) };
         if self.result != WindowResult::Starts {
-            let single = |row: usize| grid(row)?.map(|grid| self.single(grid, times.value(row))).transpose();
-            let all = (0..times.len()).map(single).collect::<Result<TimestampMicrosecondArray>>()?;
+            let single =
+                |row: usize| grid(row)?.map(|grid| self.single(grid, times.value(row))).transpose();
+            let all =
+                (0..times.len()).map(single).collect::<Result<TimestampMicrosecondArray>>()?;
             return Ok(ColumnarValue::Array(Arc::new(all.with_data_type(of))));
         }
         let field = Field::new_list_field(of.clone(), true);
-        let mut lists = ListBuilder::new(TimestampMicrosecondBuilder::new().with_data_type(of.clone())).with_field(field);
+        let mut lists =
+            ListBuilder::new(TimestampMicrosecondBuilder::new().with_data_type(of.clone()))
+                .with_field(field);
         let mut found = Vec::new();
         for row in 0..times.len() {
             let grid = grid(row)?;
@@ -291,8 +367,11 @@ mod tests {
 
     #[test]
     fn a_time_is_in_the_windows_that_begin_before_and_end_after_it() {
-        let micros = |text: &str| text.parse::<NaiveDateTime>().expect("a time").and_utc().timestamp_micros();
-        let (month, ten, five) = (WindowSpan::Months(1), WindowSpan::Micros(10), WindowSpan::Micros(5));
+        let micros = |text: &str| {
+            text.parse::<NaiveDateTime>().expect("a time").and_utc().timestamp_micros()
+        };
+        let (month, ten, five) =
+            (WindowSpan::Months(1), WindowSpan::Micros(10), WindowSpan::Micros(5));
         let mut found = Vec::new();
         for (at, slide, size, expected) in [
             (12, five, ten, vec![5, 10]),
@@ -304,15 +383,28 @@ mod tests {
                 micros("2024-02-29T23:59:59"),
                 month,
                 WindowSpan::Months(3),
-                vec![micros("2023-12-01T00:00:00"), micros("2024-01-01T00:00:00"), micros("2024-02-01T00:00:00")],
+                vec![
+                    micros("2023-12-01T00:00:00"),
+                    micros("2024-01-01T00:00:00"),
+                    micros("2024-02-01T00:00:00"),
+                ],
             ),
-            (micros("1969-12-31T00:00:00"), WindowSpan::Months(12), WindowSpan::Months(12), vec![micros("1969-01-01T00:00:00")]),
+            (
+                micros("1969-12-31T00:00:00"),
+                WindowSpan::Months(12),
+                WindowSpan::Months(12),
+                vec![micros("1969-01-01T00:00:00")],
+            ),
         ] {
-            WindowGrid { slide, size, offset: 0, zone: None }.starts(at, &mut found).expect("in range");
+            WindowGrid { slide, size, offset: 0, zone: None }
+                .starts(at, &mut found)
+                .expect("in range");
             assert_eq!(found, expected, "{at}");
         }
         assert!(
-            WindowGrid { slide: WindowSpan::Micros(1), size: month, offset: 0, zone: None }.starts(0, &mut found).is_err(),
+            WindowGrid { slide: WindowSpan::Micros(1), size: month, offset: 0, zone: None }
+                .starts(0, &mut found)
+                .is_err(),
             "too many windows"
         );
     }

@@ -29,8 +29,13 @@ pub struct UnnestedPart {
 impl UnnestCursor {
     /// Starts on `rows` rows. Each column comes with whether it is unnested.
     pub fn new(columns: Vec<(ArrayRef, bool)>, rows: usize) -> Result<Self> {
-        let lists = columns.iter().filter(|(_, is_list)| *is_list).map(|(column, _)| column.as_list_opt::<i32>().cloned());
-        let lists = lists.collect::<Option<_>>().ok_or_else(|| Error::internal("cannot unnest a column that is not a list"))?;
+        let lists = columns
+            .iter()
+            .filter(|(_, is_list)| *is_list)
+            .map(|(column, _)| column.as_list_opt::<i32>().cloned());
+        let lists = lists
+            .collect::<Option<_>>()
+            .ok_or_else(|| Error::internal("cannot unnest a column that is not a list"))?;
         Ok(UnnestCursor { columns, lists, rows, row: 0, element: 0 })
     }
 
@@ -43,8 +48,10 @@ impl UnnestCursor {
             let row = self.row;
             let length = self.lists.iter().map(|list| length_at(list, row)).max().unwrap_or(0);
             let repeated = self.columns.iter().filter(|(_, is_list)| !is_list);
-            let width = repeated.map(|(column, _)| value_bytes(column, row..row + 1)).sum::<usize>().max(1);
-            let count = (length - self.element).min(max_rows - rows.len()).min(room.div_ceil(width));
+            let width =
+                repeated.map(|(column, _)| value_bytes(column, row..row + 1)).sum::<usize>().max(1);
+            let count =
+                (length - self.element).min(max_rows - rows.len()).min(room.div_ceil(width));
             rows.resize(rows.len() + count, row as u32);
             elements.extend(self.element as i64..(self.element + count) as i64);
             room = room.saturating_sub(count * width);
@@ -77,7 +84,12 @@ fn elements_at(list: &ListArray, rows: &[u32], elements: &[i64]) -> Result<Array
     }
     let position = |(row, element): (&u32, &i64)| {
         let row = *row as usize;
-        ((*element as usize) < length_at(list, row)).then(|| (i64::from(list.value_offsets()[row]) + element) as u32)
+        ((*element as usize) < length_at(list, row))
+            .then(|| (i64::from(list.value_offsets()[row]) + element) as u32)
     };
-    Ok(take(list.values(), &rows.iter().zip(elements).map(position).collect::<UInt32Array>(), None)?)
+    Ok(take(
+        list.values(),
+        &rows.iter().zip(elements).map(position).collect::<UInt32Array>(),
+        None,
+    )?)
 }

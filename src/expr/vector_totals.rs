@@ -19,8 +19,18 @@ pub(crate) fn all() -> [Arc<AggregateUDF>; 2] {
     [SUM, AVG].map(|name| {
         let state = Arc::new(vec![DataType::new_list(DataType::Float64, true), DataType::Int64]);
         let (input, output) = (vec![vector::data_type()], Arc::new(vector::data_type()));
-        let total = move || Box::new(VectorTotal { is_average: name == AVG, sums: Vec::new(), count: 0 }) as Box<dyn Accumulator>;
-        Arc::new(create_udaf(name, input, output, Volatility::Immutable, Arc::new(move |_| Ok(total())), state))
+        let total = move || {
+            Box::new(VectorTotal { is_average: name == AVG, sums: Vec::new(), count: 0 })
+                as Box<dyn Accumulator>
+        };
+        Arc::new(create_udaf(
+            name,
+            input,
+            output,
+            Volatility::Immutable,
+            Arc::new(move |_| Ok(total())),
+            state,
+        ))
     })
 }
 
@@ -55,26 +65,38 @@ impl VectorTotal {
 
 impl Accumulator for VectorTotal {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        VectorColumn::new(&values[0]).iter().flatten().try_for_each(|vector| self.add(vector.iter().map(|value| f64::from(*value)), 1))
+        VectorColumn::new(&values[0])
+            .iter()
+            .flatten()
+            .try_for_each(|vector| self.add(vector.iter().map(|value| f64::from(*value)), 1))
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
         let (sums, counts) = (states[0].as_list::<i32>(), states[1].as_primitive::<Int64Type>());
-        (0..sums.len())
-            .filter(|row| counts.value(*row) > 0)
-            .try_for_each(|row| self.add(sums.value(row).as_primitive::<Float64Type>().values().iter().copied(), counts.value(row)))
+        (0..sums.len()).filter(|row| counts.value(*row) > 0).try_for_each(|row| {
+            self.add(
+                sums.value(row).as_primitive::<Float64Type>().values().iter().copied(),
+                counts.value(row),
+            )
+        })
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         let sums: Vec<ScalarValue> = self.sums.iter().map(|sum| (*sum).into()).collect();
-        Ok(vec![ScalarValue::List(ScalarValue::new_list_nullable(&sums, &DataType::Float64)), self.count.into()])
+        Ok(vec![
+            ScalarValue::List(ScalarValue::new_list_nullable(&sums, &DataType::Float64)),
+            self.count.into(),
+        ])
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let divisor = if self.is_average { self.count as f64 } else { 1.0 };
         let values: Vec<f32> = self.sums.iter().map(|sum| (sum / divisor) as f32).collect();
         if values.iter().any(|value| value.is_infinite()) {
-            return Err(failure(SqlState::NUMERIC_OUT_OF_RANGE, "value out of range: overflow".into()));
+            return Err(failure(
+                SqlState::NUMERIC_OUT_OF_RANGE,
+                "value out of range: overflow".into(),
+            ));
         }
         ScalarValue::try_from_array(&vector::column([(self.count > 0).then_some(values)]), 0)
     }

@@ -15,7 +15,10 @@ pub trait WalkTree: TreeNode {
     }
 
     /// Visits each node, parents first: `apply`.
-    fn for_each<'n>(&'n self, mut f: impl FnMut(&'n Self) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+    fn for_each<'n>(
+        &'n self,
+        mut f: impl FnMut(&'n Self) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
         let f: &mut dyn FnMut(&'n Self) -> Result<TreeNodeRecursion> = &mut f;
         self.apply(f)
     }

@@ -5,7 +5,9 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::function::AccumulatorArgs;
-use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, WindowFunctionDefinition};
+use datafusion::logical_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, Signature, WindowFunctionDefinition,
+};
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
@@ -29,8 +31,13 @@ pub(crate) fn count_result(total: &mut usize, value: &ScalarValue, rows: usize) 
         return Ok(());
     }
     // Not `memory::exceeded`, which restarts the query with smaller batches: the partition would be as large.
-    let error = Error::user(SqlState::OUT_OF_MEMORY, "out of memory: the results of a window function are too large");
-    Err(DataFusionError::External(Box::new(error.with_hint("Use smaller partitions or frames, or raise --memory-limit."))))
+    let error = Error::user(
+        SqlState::OUT_OF_MEMORY,
+        "out of memory: the results of a window function are too large",
+    );
+    Err(DataFusionError::External(Box::new(
+        error.with_hint("Use smaller partitions or frames, or raise --memory-limit."),
+    )))
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]

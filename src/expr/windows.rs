@@ -81,7 +81,16 @@ impl CompiledWindow {
             Some((columns[narrow], gap))
         });
         let range = RangeFrame::of(&logical, expr.written.as_ref());
-        Ok(CompiledWindow { expr, data_type, columns, schema: schema.inner().clone(), reach, range, running, session })
+        Ok(CompiledWindow {
+            expr,
+            data_type,
+            columns,
+            schema: schema.inner().clone(),
+            reach,
+            range,
+            running,
+            session,
+        })
     }
 
     /// The input columns that it reads, in the order that `evaluate` expects.
@@ -115,11 +124,19 @@ impl CompiledWindow {
     }
 
     fn batch(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
-        Ok(RecordBatch::try_new_with_options(self.schema.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?)
+        Ok(RecordBatch::try_new_with_options(
+            self.schema.clone(),
+            columns,
+            &RecordBatchOptions::new().with_row_count(Some(rows)),
+        )?)
     }
 
     /// For a bounded RANGE frame, the key range of all frames that contain any of these rows; `None` if unknown.
-    pub fn keys_around(&self, columns: Vec<ArrayRef>, rows: usize) -> Option<std::ops::RangeInclusive<f64>> {
+    pub fn keys_around(
+        &self,
+        columns: Vec<ArrayRef>,
+        rows: usize,
+    ) -> Option<std::ops::RangeInclusive<f64>> {
         self.range.as_ref()?.around(&self.batch(columns, rows).ok()?).ok()?
     }
 
@@ -135,19 +152,29 @@ impl CompiledWindow {
         }
         let values = self.expr.evaluate(&self.batch(columns, rows)?).map_err(from_datafusion)?;
         if values.len() != rows {
-            return Err(Error::internal(format!("a window function gave {} values for {rows} rows", values.len())));
+            return Err(Error::internal(format!(
+                "a window function gave {} values for {rows} rows",
+                values.len()
+            )));
         }
-        Ok(if values.data_type() == &self.data_type { values } else { arrow::compute::cast(&values, &self.data_type)? })
+        Ok(if values.data_type() == &self.data_type {
+            values
+        } else {
+            arrow::compute::cast(&values, &self.data_type)?
+        })
     }
 }
 
 /// Rewrites an expression over only the columns that it reads, and returns their positions.
 pub(crate) fn narrowed(expr: Expr, input: &Schema) -> Result<(Expr, Vec<usize>)> {
     let used = expr.column_refs();
-    let positions: Vec<usize> = (0..input.fields().len()).filter(|i| used.iter().any(|c| c.name == column_name(*i))).collect();
+    let positions: Vec<usize> = (0..input.fields().len())
+        .filter(|i| used.iter().any(|c| c.name == column_name(*i)))
+        .collect();
     let renamed = expr.clone().map_up(|e| match e {
         Expr::Column(c) => {
-            let to = positions.iter().position(|i| c.name == column_name(*i)).unwrap_or(positions.len());
+            let to =
+                positions.iter().position(|i| c.name == column_name(*i)).unwrap_or(positions.len());
             Ok(Transformed::yes(Expr::Column(Column::new_unqualified(column_name(to)))))
         }
         other => Ok(Transformed::no(other)),

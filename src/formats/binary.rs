@@ -19,7 +19,9 @@ pub fn base64(text: &str) -> Option<Vec<u8>> {
     };
     let decode = |group: &[u8; 4]| {
         let values = group.map(|digit| VALUES[usize::from(digit)]);
-        (!values.contains(&INVALID)).then(|| values.iter().fold(0, |bits, value| bits << 6 | u32::from(*value)).to_be_bytes())
+        (!values.contains(&INVALID)).then(|| {
+            values.iter().fold(0, |bits, value| bits << 6 | u32::from(*value)).to_be_bytes()
+        })
     };
     let (groups, rest) = text.trim_end_matches('=').as_bytes().as_chunks::<4>();
     let mut out = Vec::with_capacity(groups.len() * 3 + rest.len() * 3 / 4);
@@ -34,13 +36,20 @@ pub fn base64(text: &str) -> Option<Vec<u8>> {
 /// Decodes pairs of hexadecimal digits.
 pub fn hexadecimal(text: &str) -> Option<Vec<u8>> {
     let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|d| d as u8)).collect();
-    digits.filter(|d| d.len().is_multiple_of(2)).map(|d| d.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
+    digits
+        .filter(|d| d.len().is_multiple_of(2))
+        .map(|d| d.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
 
 /// Encodes pairs of hexadecimal digits, in lower case.
 pub fn to_hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(2 * bytes.len());
-    text.extend(bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])));
+    text.extend(
+        bytes
+            .iter()
+            .flat_map(|byte| [byte >> 4, byte & 15])
+            .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])),
+    );
     text
 }
 
@@ -53,10 +62,17 @@ pub fn to_base64_url(bytes: &[u8]) -> String {
 pub fn to_base64(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for group in bytes.chunks(3) {
-        let bits = group.iter().enumerate().fold(0u32, |bits, (i, b)| bits | u32::from(*b) << (16 - 8 * i));
+        let bits = group
+            .iter()
+            .enumerate()
+            .fold(0u32, |bits, (i, b)| bits | u32::from(*b) << (16 - 8 * i));
         for i in 0..4 {
             let is_there = i <= group.len();
-            text.push(if is_there { DIGITS[(bits >> (18 - 6 * i) & 63) as usize] as char } else { '=' });
+            text.push(if is_there {
+                DIGITS[(bits >> (18 - 6 * i) & 63) as usize] as char
+            } else {
+                '='
+            });
         }
     }
     text
@@ -65,7 +81,14 @@ pub fn to_base64(bytes: &[u8]) -> String {
 /// The unscaled value in minimal two's complement; `None` if the text is not a number or exceeds the precision.
 pub(crate) fn unscaled(digits: &str, precision: u16, scale: i16) -> Option<Vec<u8>> {
     let unit = Numeric::Small(1, scale.min(0).unsigned_abs().into());
-    Numeric::parse(digits).ok()?.fit(precision, scale).ok()?.times(&unit).round(scale.max(0).into(), Rounding::TowardZero).ok()?.unscaled()
+    Numeric::parse(digits)
+        .ok()?
+        .fit(precision, scale)
+        .ok()?
+        .times(&unit)
+        .round(scale.max(0).into(), Rounding::TowardZero)
+        .ok()?
+        .unscaled()
 }
 
 /// Formats a two's complement number with a scale; `None` if it is too long.

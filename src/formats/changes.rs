@@ -57,7 +57,8 @@ impl<'a> CdcValue<'a> {
 
 /// The start of a packet with these columns.
 pub fn header(names: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<u8> {
-    let (names, mut out): (String, _) = (names.into_iter().map(|name| format!("{}\0", name.as_ref())).collect(), Vec::new());
+    let (names, mut out): (String, _) =
+        (names.into_iter().map(|name| format!("{}\0", name.as_ref())).collect(), Vec::new());
     push_value(&mut out, Some(names.as_bytes()));
     out
 }
@@ -73,9 +74,13 @@ pub fn constant_name(position: usize, value: &str) -> String {
 }
 
 /// Calls `visit` with the kind and the values of each record of a packet.
-pub fn for_each_record<'a>(mut packet: &'a [u8], mut visit: impl FnMut(u8, &[CdcValue<'a>])) -> Result<()> {
+pub fn for_each_record<'a>(
+    mut packet: &'a [u8],
+    mut visit: impl FnMut(u8, &[CdcValue<'a>]),
+) -> Result<()> {
     let names = next_value(&mut packet)?.text().unwrap_or_default();
-    let count = names.split_inclusive(|byte| *byte == 0).filter(|name| name[0] != CONSTANT as u8).count();
+    let count =
+        names.split_inclusive(|byte| *byte == 0).filter(|name| name[0] != CONSTANT as u8).count();
     let mut values = Vec::with_capacity(count);
     while let Some(kind) = packet.split_off_first() {
         values.clear();
@@ -119,11 +124,19 @@ pub fn next_value<'a>(bytes: &mut &'a [u8]) -> Result<CdcValue<'a>> {
 
 /// The index of a column among the upstream columns. An exact match wins over a case-insensitive one.
 pub fn find_column<'a>(names: impl Iterator<Item = &'a str> + Clone, ours: &str) -> Option<usize> {
-    names.clone().position(|name| name == ours).or_else(|| names.clone().position(|name| name.to_lowercase() == ours.to_lowercase()))
+    names
+        .clone()
+        .position(|name| name == ours)
+        .or_else(|| names.clone().position(|name| name.to_lowercase() == ours.to_lowercase()))
 }
 
 fn with_reason((error, column): RecordError, text: &[u8]) -> RecordError {
-    (text.strip_prefix(INVALID).map_or(error, |reason| Error::user(SqlState::INVALID_TEXT, String::from_utf8_lossy(reason))), column)
+    (
+        text.strip_prefix(INVALID).map_or(error, |reason| {
+            Error::user(SqlState::INVALID_TEXT, String::from_utf8_lossy(reason))
+        }),
+        column,
+    )
 }
 
 /// Turns packets into the rows of one table, each with its [`action`].
@@ -146,9 +159,10 @@ impl ChangeDecoder {
     /// For a table with this connector, whose columns are stored at `positions`.
     pub fn new(spec: &ConnectorSpec, positions: Vec<usize>) -> Self {
         let mut spec = spec.clone();
-        spec.columns
-            .iter_mut()
-            .for_each(|column| *column = eddyline_protocol::ColumnDef { required: false, ..column.without_shown_type() });
+        spec.columns.iter_mut().for_each(|column| {
+            *column =
+                eddyline_protocol::ColumnDef { required: false, ..column.without_shown_type() }
+        });
         ChangeDecoder {
             columns: RowBatchBuilder::of_source(&spec, &Default::default(), &[]),
             ours: spec.columns.into_iter().map(|column| column.name).collect(),
@@ -170,17 +184,29 @@ impl ChangeDecoder {
         let names = String::from_utf8_lossy(header);
         let names = names.split_terminator('\0');
         let column = |position: &str| {
-            let found = position.parse().ok().and_then(|position| self.positions.binary_search(&position).ok());
-            found.ok_or_else(|| Error::unavailable("the table was altered, and its job has not restarted yet"))
+            let found = position
+                .parse()
+                .ok()
+                .and_then(|position| self.positions.binary_search(&position).ok());
+            found.ok_or_else(|| {
+                Error::unavailable("the table was altered, and its job has not restarted yet")
+            })
         };
         let is_positional = header.starts_with(&[POSITIONAL as u8]);
-        self.sources = self.ours.iter().map(|ours| if is_positional { None } else { find_column(names.clone(), ours) }).collect();
+        self.sources = self
+            .ours
+            .iter()
+            .map(|ours| if is_positional { None } else { find_column(names.clone(), ours) })
+            .collect();
         self.constant = None;
         for (source, name) in names.enumerate() {
-            for position in name.strip_prefix(POSITIONAL).unwrap_or_default().split_terminator(',') {
+            for position in name.strip_prefix(POSITIONAL).unwrap_or_default().split_terminator(',')
+            {
                 self.sources[column(position)?] = Some(source);
             }
-            if let Some((position, value)) = name.strip_prefix(CONSTANT).and_then(|rest| rest.split_once('=')) {
+            if let Some((position, value)) =
+                name.strip_prefix(CONSTANT).and_then(|rest| rest.split_once('='))
+            {
                 self.constant = Some((column(position)?, value.to_owned()));
             }
         }
@@ -190,7 +216,12 @@ impl ChangeDecoder {
 
     /// Adds the rows of a packet. A value that its column cannot hold becomes NULL and an error record.
     /// `is_copying`: a change that leaves out values may be dropped if its row is missing.
-    pub fn decode(&mut self, packet: &[u8], is_copying: bool, errors: &mut Vec<ErrorRecord>) -> Result<()> {
+    pub fn decode(
+        &mut self,
+        packet: &[u8],
+        is_copying: bool,
+        errors: &mut Vec<ErrorRecord>,
+    ) -> Result<()> {
         let header = next_value(&mut { packet })?.text().unwrap_or_default();
         if header != self.header {
             self.read_header(header)?;
@@ -201,10 +232,14 @@ impl ChangeDecoder {
             record::DELETE => drop(self.append(values, action::DELETE, is_copying, errors)),
             record::TRUNCATE => drop(self.append(values, action::TRUNCATE, is_copying, errors)),
             _ => {
-                let is_same = |at: &usize| self.sources[*at].is_none_or(|source| before[source] == values[source]);
-                let is_replaced = !before.is_empty() && (self.key.is_empty() || !self.key.iter().all(is_same));
+                let is_same = |at: &usize| {
+                    self.sources[*at].is_none_or(|source| before[source] == values[source])
+                };
+                let is_replaced =
+                    !before.is_empty() && (self.key.is_empty() || !self.key.iter().all(is_same));
                 let old_row = self.rows();
-                let is_deleted = is_replaced && self.append(&before, action::DELETE, is_copying, errors);
+                let is_deleted =
+                    is_replaced && self.append(&before, action::DELETE, is_copying, errors);
                 let is_put = self.append(values, action::PUT, is_copying, errors);
                 if is_put && is_deleted && values.contains(&CdcValue::Unchanged) {
                     self.columns.set_action(old_row, action::MOVE);
@@ -218,22 +253,38 @@ impl ChangeDecoder {
     }
 
     /// Returns whether the row was accepted.
-    fn append(&mut self, values: &[CdcValue<'_>], what: i64, is_copying: bool, errors: &mut Vec<ErrorRecord>) -> bool {
+    fn append(
+        &mut self,
+        values: &[CdcValue<'_>],
+        what: i64,
+        is_copying: bool,
+        errors: &mut Vec<ErrorRecord>,
+    ) -> bool {
         let mut rejected = Vec::new();
         let mut also_kept = BTreeMap::new();
         let appended = self.columns.append(|row: &mut RowBuilder<'_>| {
             row.set_action(what);
             for (at, source) in self.sources.iter().enumerate() {
                 match source.and_then(|source| values.get(source)) {
-                    Some(_) if what == action::DELETE && !self.key.is_empty() && !self.key.contains(&at) => {}
-                    Some(CdcValue::Text(text)) => match row.set_text(at, text).map_err(|error| with_reason(error, text)) {
-                        Err(error) if row.set(at, &Datum::Null).is_ok() => rejected.push(error),
-                        set => set?,
-                    },
+                    Some(_)
+                        if what == action::DELETE
+                            && !self.key.is_empty()
+                            && !self.key.contains(&at) => {}
+                    Some(CdcValue::Text(text)) => {
+                        match row.set_text(at, text).map_err(|error| with_reason(error, text)) {
+                            Err(error) if row.set(at, &Datum::Null).is_ok() => rejected.push(error),
+                            set => set?,
+                        }
+                    }
                     Some(CdcValue::Null) => row.set(at, &Datum::Null)?,
-                    Some(CdcValue::Unchanged) if row.can_keep(at) || self.key.is_empty() || self.key.contains(&at) => row.keep(at)?,
+                    Some(CdcValue::Unchanged)
+                        if row.can_keep(at) || self.key.is_empty() || self.key.contains(&at) =>
+                    {
+                        row.keep(at)?
+                    }
                     Some(CdcValue::Unchanged) => {
-                        *also_kept.entry(at / action::KEPT_GROUP).or_default() |= 1 << (at % action::KEPT_GROUP);
+                        *also_kept.entry(at / action::KEPT_GROUP).or_default() |=
+                            1 << (at % action::KEPT_GROUP);
                         row.set_blank(at);
                     }
                     None => {}
@@ -247,21 +298,35 @@ impl ChangeDecoder {
         let is_accepted = appended.map_err(|error| rejected.push(error)).is_ok();
         for (group, columns) in also_kept.into_iter().filter(|_| is_accepted) {
             self.append(&[], action::TRUNCATE, false, errors);
-            self.columns.set_action(self.rows() - 1, action::also_keeping(group, columns, is_copying));
+            self.columns
+                .set_action(self.rows() - 1, action::also_keeping(group, columns, is_copying));
         }
-        rejected.into_iter().filter(|_| what == action::PUT).for_each(|error| self.record(values, error, errors));
+        rejected
+            .into_iter()
+            .filter(|_| what == action::PUT)
+            .for_each(|error| self.record(values, error, errors));
         is_accepted
     }
 
     /// The record has only the captured columns.
-    fn record(&mut self, values: &[CdcValue<'_>], (error, column): RecordError, errors: &mut Vec<ErrorRecord>) {
+    fn record(
+        &mut self,
+        values: &[CdcValue<'_>],
+        (error, column): RecordError,
+        errors: &mut Vec<ErrorRecord>,
+    ) {
         self.has_rejected = true;
         if errors.len() > MAX_RECORDS_PER_EPOCH {
             return;
         }
-        let known = self.ours.iter().zip(&self.sources).filter_map(|(name, source)| Some((name, values[(*source)?])));
+        let known = self
+            .ours
+            .iter()
+            .zip(&self.sources)
+            .filter_map(|(name, source)| Some((name, values[(*source)?])));
         let known = known.filter(|(_, value)| *value != CdcValue::Unchanged);
-        let row: serde_json::Map<_, _> = known.map(|(name, value)| (name.clone(), value.text().map(shown).into())).collect();
+        let row: serde_json::Map<_, _> =
+            known.map(|(name, value)| (name.clone(), value.text().map(shown).into())).collect();
         errors.push(ErrorRecord {
             kind: "decode".into(),
             expression: column,

@@ -30,11 +30,14 @@ impl DebeziumOperation {
             Some(b"d") => Ok(DebeziumOperation::Delete),
             Some(b"t") => Ok(DebeziumOperation::Truncate),
             Some(b"m") => Ok(DebeziumOperation::Message),
-            Some(other) => {
-                Err(Error::unsupported(format!("operation \"{}\" of a change event is not known", crate::convert::shown(other))))
-            }
+            Some(other) => Err(Error::unsupported(format!(
+                "operation \"{}\" of a change event is not known",
+                crate::convert::shown(other)
+            ))),
             None => Err(Error::user(SqlState::INVALID_TEXT, "the change event has no \"op\"")
-                .with_hint("If the topic holds rows without Debezium's envelope, use FORMAT UPSERT.")),
+                .with_hint(
+                    "If the topic holds rows without Debezium's envelope, use FORMAT UPSERT.",
+                )),
         }
     }
 }
@@ -47,15 +50,20 @@ pub(crate) struct ChangeEvent<R> {
 }
 
 /// The event in a JSON message.
-pub(crate) fn json_event<'a>(reader: &mut JsonReader, record: &mut JsonRecord<'a>) -> Result<ChangeEvent<JsonRecord<'a>>> {
-    let [op, before, after, source, payload, schema] = raw_fields(record.text, ["op", "before", "after", "source", "payload", "schema"])?;
+pub(crate) fn json_event<'a>(
+    reader: &mut JsonReader,
+    record: &mut JsonRecord<'a>,
+) -> Result<ChangeEvent<JsonRecord<'a>>> {
+    let [op, before, after, source, payload, schema] =
+        raw_fields(record.text, ["op", "before", "after", "source", "payload", "schema"])?;
     // An envelope of Kafka Connect with further members, or without a schema.
     if let (None, Some(payload), None) = (op, payload, &record.schema) {
         *record = record.member(payload, Some(reader.schema(schema.unwrap_or("{}"))));
         return json_event(reader, record);
     }
     record.producer = producer(source.unwrap_or_default());
-    let row_type = |name: &str| record.schema.as_ref()?.field(name, 0).filter(|of| of.is_struct()).cloned();
+    let row_type =
+        |name: &str| record.schema.as_ref()?.field(name, 0).filter(|of| of.is_struct()).cloned();
     let row = |text: &'a str| record.member(text, row_type("after").or_else(|| row_type("before")));
     Ok(ChangeEvent {
         operation: DebeziumOperation::of(op.map(|op| op.trim_matches('"').as_bytes()))?,
@@ -86,16 +94,24 @@ impl ToastPlaceholder {
     /// Whether a value is the placeholder, in the form that it has for the value's type.
     pub(crate) fn is(&self, datum: &Datum<'_>) -> bool {
         let is_byte = |(item, byte): (&Datum<'_>, &u8)| {
-            matches!(item, Datum::Integer(_) | Datum::Number(_)) && item.to_text().is_ok_and(|text| text.parse() == Ok(*byte))
+            matches!(item, Datum::Integer(_) | Datum::Number(_))
+                && item.to_text().is_ok_and(|text| text.parse() == Ok(*byte))
         };
         match datum {
             Datum::Text(text) | Datum::Bytes(text) | Datum::Document(text) => self.is_text(text),
             Datum::Quoted(text) => self.is_text(text.as_bytes()),
-            Datum::Json(text) if text.len() <= 8 * self.0.len() + 8 => datum.clone().expanded().is_ok_and(|members| self.is(&members)),
+            Datum::Json(text) if text.len() <= 8 * self.0.len() + 8 => {
+                datum.clone().expanded().is_ok_and(|members| self.is(&members))
+            }
             Datum::List(items) => match items.as_slice() {
                 [Datum::Text(uuid)] if **uuid == *UNAVAILABLE_UUID.as_bytes() => true,
                 [Datum::Quoted(uuid)] if uuid == UNAVAILABLE_UUID => true,
-                [only @ (Datum::Text(_) | Datum::Quoted(_) | Datum::Bytes(_) | Datum::Document(_))] => self.is(only),
+                [
+                    only @ (Datum::Text(_)
+                    | Datum::Quoted(_)
+                    | Datum::Bytes(_)
+                    | Datum::Document(_)),
+                ] => self.is(only),
                 bytes => bytes.len() == self.0.len() && bytes.iter().zip(self.bytes()).all(is_byte),
             },
             Datum::Record(fields) => matches!(fields.as_slice(), [(name, _)] if **name == *self.0),
@@ -105,7 +121,10 @@ impl ToastPlaceholder {
 
     /// The text itself, or an `hstore` that maps it to itself.
     pub(crate) fn is_text(&self, text: &[u8]) -> bool {
-        let is_hstore = || text.len() == 2 * self.0.len() + 7 && text == format!("{{\"{0}\":\"{0}\"}}", self.0).as_bytes();
+        let is_hstore = || {
+            text.len() == 2 * self.0.len() + 7
+                && text == format!("{{\"{0}\":\"{0}\"}}", self.0).as_bytes()
+        };
         text == self.bytes() || is_hstore()
     }
 }

@@ -73,7 +73,13 @@ pub struct DecoderSettings {
 impl DecoderSettings {
     /// With the defaults.
     pub fn new(format: ChangeFormat, encoding: MessageEncoding) -> Self {
-        DecoderSettings { format, encoding, has_registry: false, key: KeyFormat::Auto, placeholder: UNAVAILABLE.to_owned() }
+        DecoderSettings {
+            format,
+            encoding,
+            has_registry: false,
+            key: KeyFormat::Auto,
+            placeholder: UNAVAILABLE.to_owned(),
+        }
     }
 }
 
@@ -163,11 +169,20 @@ impl MessageDecoder {
         } else {
             None
         };
-        let json = JsonReader::new(if let MessageEncoding::Json(options) = settings.encoding { options } else { JsonOptions::default() });
+        let json = JsonReader::new(if let MessageEncoding::Json(options) = settings.encoding {
+            options
+        } else {
+            JsonOptions::default()
+        });
         let placeholder = ToastPlaceholder(settings.placeholder.as_str().into());
         MessageDecoder {
             columns,
-            context: DecoderContext { settings, placeholder, schemas: BTreeMap::new(), only_schema: None },
+            context: DecoderContext {
+                settings,
+                placeholder,
+                schemas: BTreeMap::new(),
+                only_schema: None,
+            },
             scratch: DecoderScratch { json, csv },
         }
     }
@@ -196,8 +211,14 @@ impl MessageDecoder {
     fn prepare(&self, source: &SchemaSource) -> Result<WriterSchema> {
         Ok(match source.kind.as_str() {
             "JSON" => WriterSchema::Json,
-            "PROTOBUF" => WriterSchema::Protobuf(ProtobufReader::new(ProtobufSchema::parse(source)?, self.columns.names())),
-            _ => WriterSchema::Avro(AvroReader::new(AvroSchema::parse(source)?, self.columns.names())),
+            "PROTOBUF" => WriterSchema::Protobuf(ProtobufReader::new(
+                ProtobufSchema::parse(source)?,
+                self.columns.names(),
+            )),
+            _ => WriterSchema::Avro(AvroReader::new(
+                AvroSchema::parse(source)?,
+                self.columns.names(),
+            )),
         })
     }
 
@@ -210,7 +231,9 @@ impl MessageDecoder {
         };
         match (context.settings.format, record) {
             (ChangeFormat::Plain | ChangeFormat::Debezium, None) => {}
-            (ChangeFormat::Debezium, Some(event)) => return context.change(event, message, columns, scratch),
+            (ChangeFormat::Debezium, Some(event)) => {
+                return context.change(event, message, columns, scratch);
+            }
             (ChangeFormat::Plain | ChangeFormat::Upsert, record) => columns.append(|row| {
                 if record.is_none() {
                     row.delete();
@@ -224,12 +247,21 @@ impl MessageDecoder {
 
 impl DecoderContext {
     fn message_name(&self) -> Option<&str> {
-        if let MessageEncoding::Schema { message } = &self.settings.encoding { message.as_deref() } else { None }
+        if let MessageEncoding::Schema { message } = &self.settings.encoding {
+            message.as_deref()
+        } else {
+            None
+        }
     }
 
     #[inline]
     fn schema(&self, id: u32) -> Result<&WriterSchema, DecodeFailure> {
-        Ok(self.schemas.get(&id).ok_or(DecodeFailure::UnknownSchema(id))?.as_ref().map_err(Error::clone)?)
+        Ok(self
+            .schemas
+            .get(&id)
+            .ok_or(DecodeFailure::UnknownSchema(id))?
+            .as_ref()
+            .map_err(Error::clone)?)
     }
 
     /// Returns `None` for a tombstone.
@@ -245,16 +277,29 @@ impl DecoderContext {
             (MessageEncoding::Csv(_), _) => return Ok(Some(EncodedRecord::Csv(bytes))),
             (MessageEncoding::Bytes, _) => return Ok(Some(EncodedRecord::Bytes(bytes))),
             // No JSON text starts with a zero byte.
-            (MessageEncoding::Json(_), _) => (&WriterSchema::Json, unframed(bytes).map_or(bytes, |(_, body)| body)),
-            (MessageEncoding::Schema { .. }, Some(schema @ WriterSchema::Avro(reader))) => (schema, reader.single_object(bytes)?),
+            (MessageEncoding::Json(_), _) => {
+                (&WriterSchema::Json, unframed(bytes).map_or(bytes, |(_, body)| body))
+            }
+            (MessageEncoding::Schema { .. }, Some(schema @ WriterSchema::Avro(reader))) => {
+                (schema, reader.single_object(bytes)?)
+            }
             // Nor does a Protobuf message.
-            (MessageEncoding::Schema { .. }, Some(schema @ WriterSchema::Protobuf(reader))) => match unframed(bytes) {
-                Some((_, body)) => (schema, body),
-                None => return Ok(Some(EncodedRecord::Protobuf(reader, reader.default_message(self.message_name())?, bytes))),
-            },
+            (MessageEncoding::Schema { .. }, Some(schema @ WriterSchema::Protobuf(reader))) => {
+                match unframed(bytes) {
+                    Some((_, body)) => (schema, body),
+                    None => {
+                        return Ok(Some(EncodedRecord::Protobuf(
+                            reader,
+                            reader.default_message(self.message_name())?,
+                            bytes,
+                        )));
+                    }
+                }
+            }
             (MessageEncoding::Schema { .. }, _) => {
                 let missing = "the message does not begin with the ID of a schema (schema registry wire format)";
-                let (id, body) = unframed(bytes).ok_or_else(|| Error::user(SqlState::INVALID_TEXT, missing))?;
+                let (id, body) =
+                    unframed(bytes).ok_or_else(|| Error::user(SqlState::INVALID_TEXT, missing))?;
                 (self.schema(id)?, body)
             }
         };
@@ -276,24 +321,38 @@ impl DecoderContext {
         if self.settings.format == ChangeFormat::Plain || row.missing_key().next().is_none() {
             return Ok(());
         }
-        let missing = || Error::user(SqlState::NOT_NULL_VIOLATION, "the message has no key to identify its row");
+        let missing = || {
+            Error::user(SqlState::NOT_NULL_VIOLATION, "the message has no key to identify its row")
+        };
         row.want_only_key();
         self.key(message.key.ok_or_else(missing)?, producer, row, scratch)
     }
 
-    fn key(&self, key: &[u8], producer: JsonProducer, row: &mut RowBuilder<'_>, scratch: &mut DecoderScratch) -> Result<(), DecodeFailure> {
+    fn key(
+        &self,
+        key: &[u8],
+        producer: JsonProducer,
+        row: &mut RowBuilder<'_>,
+        scratch: &mut DecoderScratch,
+    ) -> Result<(), DecodeFailure> {
         let is_integer = key::as_integer(key, row).is_some();
-        let framed = unframed(key).filter(|(id, _)| self.settings.key == KeyFormat::Auto && !(is_integer && *id == 0));
+        let framed = unframed(key)
+            .filter(|(id, _)| self.settings.key == KeyFormat::Auto && !(is_integer && *id == 0));
         let is_json = matches!(self.settings.encoding, MessageEncoding::Json(_));
-        let holds_json = |body: &[u8]| crate::json::text(body).is_ok_and(|text| Datum::parse_json(text).is_ok());
+        let holds_json =
+            |body: &[u8]| crate::json::text(body).is_ok_and(|text| Datum::parse_json(text).is_ok());
         let schema = match framed {
-            Some((_, body)) if is_json && !is_integer && holds_json(body) && body.len() > 1 => Ok(&WriterSchema::Json),
+            Some((_, body)) if is_json && !is_integer && holds_json(body) && body.len() > 1 => {
+                Ok(&WriterSchema::Json)
+            }
             Some((id, _)) if self.settings.has_registry => self.schema(id),
             _ => return Ok(key::fill(key, self.settings.key, &mut scratch.json, producer, row)?),
         };
         let body = &key[5..];
         let filled = schema.and_then(|schema| match schema.record(body, None, &[], scratch)? {
-            Some(EncodedRecord::Json(_)) | None => Ok(key::fill(body, KeyFormat::Auto, &mut scratch.json, producer, row)?),
+            Some(EncodedRecord::Json(_)) | None => {
+                Ok(key::fill(body, KeyFormat::Auto, &mut scratch.json, producer, row)?)
+            }
             Some(record) => Ok(record.fill(row, scratch)?),
         });
         match filled {
@@ -315,22 +374,39 @@ impl DecoderContext {
     ) -> Result<bool, DecodeFailure> {
         let (operation, before, after, producer) = match event {
             EncodedRecord::Json(mut record) => {
-                let ChangeEvent { operation, before, after } = debezium::json_event(&mut scratch.json, &mut record)?;
-                (operation, before.map(EncodedRecord::Json), after.map(EncodedRecord::Json), record.producer)
+                let ChangeEvent { operation, before, after } =
+                    debezium::json_event(&mut scratch.json, &mut record)?;
+                (
+                    operation,
+                    before.map(EncodedRecord::Json),
+                    after.map(EncodedRecord::Json),
+                    record.producer,
+                )
             }
             EncodedRecord::Avro(record) => {
                 let ChangeEvent { operation, before, after } = record.event()?;
-                (operation, before.map(EncodedRecord::Avro), after.map(EncodedRecord::Avro), JsonProducer::Debezium)
+                (
+                    operation,
+                    before.map(EncodedRecord::Avro),
+                    after.map(EncodedRecord::Avro),
+                    JsonProducer::Debezium,
+                )
             }
             EncodedRecord::Protobuf(..) | EncodedRecord::Csv(_) | EncodedRecord::Bytes(_) => {
-                return Err(Error::unsupported("FORMAT DEBEZIUM needs messages in JSON or Avro").into());
+                return Err(
+                    Error::unsupported("FORMAT DEBEZIUM needs messages in JSON or Avro").into()
+                );
             }
         };
         match operation {
             DebeziumOperation::Message => {}
             DebeziumOperation::Truncate if !message.is_ordered => {
-                let error = Error::unsupported("TRUNCATE was not applied: it cannot be ordered against the events of other partitions");
-                return Err(error.with_hint("Delete the old rows by hand, or use a topic with one partition.").into());
+                let error = Error::unsupported(
+                    "TRUNCATE was not applied: it cannot be ordered against the events of other partitions",
+                );
+                return Err(error
+                    .with_hint("Delete the old rows by hand, or use a topic with one partition.")
+                    .into());
             }
             DebeziumOperation::Truncate => columns.append(|row| {
                 row.truncate_table();
@@ -341,7 +417,9 @@ impl DecoderContext {
                 self.fill(before.as_ref(), message, producer, row, scratch)
             })?,
             DebeziumOperation::Create | DebeziumOperation::Update => {
-                let after = after.ok_or_else(|| Error::user(SqlState::INVALID_TEXT, "the change event has no \"after\""))?;
+                let after = after.ok_or_else(|| {
+                    Error::user(SqlState::INVALID_TEXT, "the change event has no \"after\"")
+                })?;
                 columns.append(|row| {
                     row.expect_placeholder(self.placeholder.clone());
                     self.fill(Some(&after), message, producer, row, scratch)
@@ -356,7 +434,11 @@ impl DecoderContext {
 }
 
 /// Debezium sends a change of its own key as a delete and an insert. The table may have another key, which changes in an update.
-fn delete_old_key(before: &EncodedRecord<'_>, columns: &mut RowBatchBuilder, scratch: &mut DecoderScratch) {
+fn delete_old_key(
+    before: &EncodedRecord<'_>,
+    columns: &mut RowBatchBuilder,
+    scratch: &mut DecoderScratch,
+) {
     let deleted = columns.append(|row| {
         row.delete();
         before.fill(row, scratch)
@@ -389,7 +471,11 @@ impl WriterSchema {
 
 impl EncodedRecord<'_> {
     #[inline]
-    fn fill(&self, row: &mut RowBuilder<'_>, scratch: &mut DecoderScratch) -> Result<(), RecordError> {
+    fn fill(
+        &self,
+        row: &mut RowBuilder<'_>,
+        scratch: &mut DecoderScratch,
+    ) -> Result<(), RecordError> {
         match (self, &mut scratch.csv) {
             (EncodedRecord::Json(record), _) => record.fill(row),
             (EncodedRecord::Avro(record), _) => record.fill_whole(row),
@@ -405,8 +491,9 @@ impl EncodedRecord<'_> {
 
 /// A record whose schema has no field for any column would be a row of NULLs.
 pub(crate) fn no_column(schema: &str, fields: &[&str]) -> RecordError {
-    let error = Error::user(SqlState::UNDEFINED_COLUMN, format!("{schema} has none of the columns"))
-        .with_detail(format!("Its fields are: {}.", fields[..fields.len().min(20)].join(", ")));
+    let error =
+        Error::user(SqlState::UNDEFINED_COLUMN, format!("{schema} has none of the columns"))
+            .with_detail(format!("Its fields are: {}.", fields[..fields.len().min(20)].join(", ")));
     let is_event = ["before", "after", "op"].iter().all(|name| fields.contains(name));
     record_error(if is_event { error.with_hint("Use FORMAT DEBEZIUM.") } else { error })
 }

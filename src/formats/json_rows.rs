@@ -20,13 +20,22 @@ pub struct JsonRows<'a> {
 
 /// `[{"name","type"}]` of a result.
 pub fn columns(schema: &SchemaRef) -> Value {
-    schema.fields().iter().map(|f| json!({ "name": f.name(), "type": sql_name(f.data_type()) })).collect()
+    schema
+        .fields()
+        .iter()
+        .map(|f| json!({ "name": f.name(), "type": sql_name(f.data_type()) }))
+        .collect()
 }
 
 impl<'a> JsonRows<'a> {
     pub fn new(batch: &'a RecordBatch) -> Self {
         let columns = batch.columns().iter().map(|c| TextColumn::new(c.as_ref())).collect();
-        let keys = batch.schema().fields().iter().map(|f| format!("{}:", Value::from(f.name().as_str()))).collect();
+        let keys = batch
+            .schema()
+            .fields()
+            .iter()
+            .map(|f| format!("{}:", Value::from(f.name().as_str())))
+            .collect();
         JsonRows { batch, columns, keys }
     }
 
@@ -66,13 +75,20 @@ fn write(column: &TextColumn, array: &dyn Array, row: usize, out: &mut Vec<u8>) 
     match column {
         TextColumn::Bool(a) => out.extend_from_slice(if a.value(row) { b"true" } else { b"false" }),
         TextColumn::Int(_) => column.write(row, out),
-        TextColumn::Float32(a) => write_float(f64::from(a.value(row)), &a.value(row).to_string(), out),
-        TextColumn::Float64(a) => {
-            write_float(a.value(row), &serde_json::Number::from_f64(a.value(row)).map_or_else(String::new, |n| n.to_string()), out)
+        TextColumn::Float32(a) => {
+            write_float(f64::from(a.value(row)), &a.value(row).to_string(), out)
         }
+        TextColumn::Float64(a) => write_float(
+            a.value(row),
+            &serde_json::Number::from_f64(a.value(row)).map_or_else(String::new, |n| n.to_string()),
+            out,
+        ),
         TextColumn::Timestamp(..) => {
             let text = column.text(row).replacen(' ', "T", 1);
-            quote(text.strip_suffix("+00").map(|t| format!("{t}Z")).as_deref().unwrap_or(&text), out);
+            quote(
+                text.strip_suffix("+00").map(|t| format!("{t}Z")).as_deref().unwrap_or(&text),
+                out,
+            );
         }
         TextColumn::List(list, element) => {
             let (values, offsets) = (list.values(), list.value_offsets());
@@ -86,7 +102,8 @@ fn write(column: &TextColumn, array: &dyn Array, row: usize, out: &mut Vec<u8>) 
             out.push(b']');
         }
         TextColumn::Map(maps, parts) => {
-            let (values, offsets) = (arrow::array::as_struct_array(maps.values()).column(1), maps.value_offsets());
+            let (values, offsets) =
+                (arrow::array::as_struct_array(maps.values()).column(1), maps.value_offsets());
             out.push(b'{');
             for at in offsets[row]..offsets[row + 1] {
                 out.extend((at > offsets[row]).then_some(b','));
@@ -112,7 +129,8 @@ fn write(column: &TextColumn, array: &dyn Array, row: usize, out: &mut Vec<u8>) 
         // A line break is white space in a document, but would end the row.
         // Release 7d7718c stored the text of `md5` in this layout.
         TextColumn::JsonText(a)
-            if a.value(row).starts_with(['{', '[', '"']) || eddyline_types::json::scan::validate(a.value(row)).is_ok() =>
+            if a.value(row).starts_with(['{', '[', '"'])
+                || eddyline_types::json::scan::validate(a.value(row)).is_ok() =>
         {
             out.extend(a.value(row).bytes().filter(|byte| !matches!(byte, b'\n' | b'\r')))
         }
@@ -160,6 +178,9 @@ mod tests {
         rows.write_object(1, &mut out);
         let wanted = r#"{"i":null,"f":"NaN","n":"-0.01","s":"é","b":false,"t":"1970-01-01T00:00:00","z":"1970-01-01T00:00:00Z","l":null}"#;
         assert_eq!(String::from_utf8(out).unwrap(), wanted);
-        assert_eq!(columns(&batch.schema())[2], json!({"name": "n", "type": sql_name(&DataType::Decimal128(10, 2))}));
+        assert_eq!(
+            columns(&batch.schema())[2],
+            json!({"name": "n", "type": sql_name(&DataType::Decimal128(10, 2))})
+        );
     }
 }

@@ -69,7 +69,8 @@ impl LogicalAnnotation {
 
     /// By Avro's `logicalType`.
     pub(crate) fn of_avro(name: &str, decimal: LogicalAnnotation) -> Self {
-        let (is_local, name) = name.strip_prefix("local-").map_or((false, name), |rest| (true, rest));
+        let (is_local, name) =
+            name.strip_prefix("local-").map_or((false, name), |rest| (true, rest));
         match name {
             "decimal" => decimal,
             "big-decimal" => LogicalAnnotation::BigDecimal,
@@ -90,36 +91,60 @@ impl LogicalAnnotation {
         Ok(match (self, datum) {
             (LogicalAnnotation::Plain, datum) => datum,
             (
-                LogicalAnnotation::Date | LogicalAnnotation::Time(_) | LogicalAnnotation::Timestamp(..) | LogicalAnnotation::Duration(_),
+                LogicalAnnotation::Date
+                | LogicalAnnotation::Time(_)
+                | LogicalAnnotation::Timestamp(..)
+                | LogicalAnnotation::Duration(_),
                 Datum::Number(text),
             ) => {
-                return text.parse().map_or(Ok(Datum::Number(text)), |count| self.apply(Datum::Integer(count)));
+                return text
+                    .parse()
+                    .map_or(Ok(Datum::Number(text)), |count| self.apply(Datum::Integer(count)));
             }
             (LogicalAnnotation::Date, Datum::Integer(days)) => {
                 Datum::Date(infinity(days, INFINITE_DATES, [i32::MAX.into(), i32::MIN.into()]))
             }
             (LogicalAnnotation::Time(ticks), Datum::Integer(count)) => Datum::Time(count, ticks),
             (LogicalAnnotation::Timestamp(ticks, is_utc), Datum::Integer(count)) => {
-                let marks = INFINITE_TIMESTAMPS.map(|mark| if ticks == TickUnit::Millis && count != mark { mark / 1000 } else { mark });
+                let marks = INFINITE_TIMESTAMPS.map(|mark| {
+                    if ticks == TickUnit::Millis && count != mark { mark / 1000 } else { mark }
+                });
                 Datum::Timestamp(infinity(count, marks, [i64::MAX, i64::MIN]), ticks, is_utc)
             }
-            (LogicalAnnotation::Duration(ticks), Datum::Integer(count)) => Datum::Duration(count, ticks, true),
-            (LogicalAnnotation::Interval, Datum::Bytes(bytes)) => months_days_millis(&bytes).unwrap_or(Datum::Bytes(bytes)),
+            (LogicalAnnotation::Duration(ticks), Datum::Integer(count)) => {
+                Datum::Duration(count, ticks, true)
+            }
+            (LogicalAnnotation::Interval, Datum::Bytes(bytes)) => {
+                months_days_millis(&bytes).unwrap_or(Datum::Bytes(bytes))
+            }
             // Sinks write a NUMERIC without a scale as this type, so its trailing zeros are padding.
-            (LogicalAnnotation::Decimal { precision: 76, scale: 38 }, Datum::Bytes(bytes)) => match decimal(&bytes, 38)? {
-                Datum::Decimal(text) => Datum::Decimal(text.trim_end_matches('0').trim_end_matches('.').to_owned()),
-                other => other,
-            },
-            (LogicalAnnotation::Decimal { scale, .. }, Datum::Bytes(bytes)) => decimal(&bytes, scale.into())?,
+            (LogicalAnnotation::Decimal { precision: 76, scale: 38 }, Datum::Bytes(bytes)) => {
+                match decimal(&bytes, 38)? {
+                    Datum::Decimal(text) => {
+                        Datum::Decimal(text.trim_end_matches('0').trim_end_matches('.').to_owned())
+                    }
+                    other => other,
+                }
+            }
+            (LogicalAnnotation::Decimal { scale, .. }, Datum::Bytes(bytes)) => {
+                decimal(&bytes, scale.into())?
+            }
             (LogicalAnnotation::BigDecimal, Datum::Bytes(bytes)) => {
                 let (unscaled, scale) = crate::avro::bytes_and_integer(&bytes)?;
                 decimal(unscaled, scale)?
             }
-            (LogicalAnnotation::VariableDecimal, record) => variable_decimal(&record)?.unwrap_or(record),
-            (LogicalAnnotation::Uuid, Datum::Bytes(bytes)) => <[u8; 16]>::try_from(bytes.as_ref()).map_or(Datum::Bytes(bytes), Datum::Uuid),
+            (LogicalAnnotation::VariableDecimal, record) => {
+                variable_decimal(&record)?.unwrap_or(record)
+            }
+            (LogicalAnnotation::Uuid, Datum::Bytes(bytes)) => {
+                <[u8; 16]>::try_from(bytes.as_ref()).map_or(Datum::Bytes(bytes), Datum::Uuid)
+            }
             (LogicalAnnotation::Json, Datum::Text(text)) => Datum::Document(text),
             (LogicalAnnotation::Json, Datum::Quoted(text)) => Datum::Document(into_bytes(text)),
-            (LogicalAnnotation::Iso("TIMESTAMPTZ" | "TIMESTAMP" | "DATE"), text @ (Datum::Text(_) | Datum::Quoted(_))) => {
+            (
+                LogicalAnnotation::Iso("TIMESTAMPTZ" | "TIMESTAMP" | "DATE"),
+                text @ (Datum::Text(_) | Datum::Quoted(_)),
+            ) => {
                 let changed = without_signed_year(&text.to_text()?);
                 changed.map_or(text, |changed| Datum::Quoted(changed.into()))
             }
@@ -152,7 +177,12 @@ fn without_signed_year(text: &str) -> Option<String> {
 /// A decimal from its two's complement unscaled value.
 pub(crate) fn decimal(unscaled: &[u8], scale: i64) -> Result<Datum<'static>> {
     let digits = i32::try_from(scale).ok().and_then(|scale| binary::text(unscaled, scale));
-    digits.map(Datum::Decimal).ok_or_else(|| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "numeric field overflow: the decimal is too long"))
+    digits.map(Datum::Decimal).ok_or_else(|| {
+        Error::user(
+            SqlState::NUMERIC_OUT_OF_RANGE,
+            "numeric field overflow: the decimal is too long",
+        )
+    })
 }
 
 /// `None` if the value is not a record of `scale` and `value`.
@@ -174,5 +204,9 @@ fn variable_decimal(record: &Datum<'_>) -> Result<Option<Datum<'static>>> {
 pub(crate) fn months_days_millis(bytes: &[u8]) -> Option<Datum<'static>> {
     let ([months, days, millis], []) = bytes.as_chunks::<4>() else { return None };
     let nanos = i64::from(u32::from_le_bytes(*millis)) * TickUnit::Millis.nanos();
-    Some(Datum::Interval(IntervalMonthDayNano::new(i32::from_le_bytes(*months), i32::from_le_bytes(*days), nanos)))
+    Some(Datum::Interval(IntervalMonthDayNano::new(
+        i32::from_le_bytes(*months),
+        i32::from_le_bytes(*days),
+        nanos,
+    )))
 }

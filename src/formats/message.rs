@@ -27,11 +27,16 @@ pub fn schema_prefix(id: u32) -> Vec<u8> {
 
 /// Rejects a column name that is not a valid Avro or Protobuf field name.
 pub(crate) fn check_field_name<'a>(name: &'a str, encoding: &str) -> Result<&'a str> {
-    if name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+    if name.starts_with(|c: char| !c.is_ascii_digit())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    {
         return Ok(name);
     }
-    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("\"{name}\" cannot be the name of a field in {encoding}"))
-        .with_hint("Rename the column with AS: letters, digits and underscores are allowed."))
+    Err(Error::user(
+        SqlState::INVALID_PARAMETER_VALUE,
+        format!("\"{name}\" cannot be the name of a field in {encoding}"),
+    )
+    .with_hint("Rename the column with AS: letters, digits and underscores are allowed."))
 }
 
 /// An encoder and the rows that it writes.
@@ -46,14 +51,18 @@ impl<'a> PreparedEncoder<'a> {
             return Ok(PreparedEncoder::Json(JsonRows::new(rows)));
         }
         let columns = rows.schema_ref().fields().iter().zip(rows.columns());
-        let readers = columns.map(|(field, array)| Ok((field.name().as_str(), from_arrow::reader(array, ArrayOrigin::Own)?)));
+        let readers = columns.map(|(field, array)| {
+            Ok((field.name().as_str(), from_arrow::reader(array, ArrayOrigin::Own)?))
+        });
         Ok(PreparedEncoder::Binary(encoder, readers.collect::<Result<_>>()?))
     }
 
     fn row(&self, row: usize, out: &mut Vec<u8>) -> Result<()> {
         match self {
             PreparedEncoder::Json(rows) => rows.write_object(row, out),
-            PreparedEncoder::Binary(encoder, columns) => encoder.write(&record(columns, row), out)?,
+            PreparedEncoder::Binary(encoder, columns) => {
+                encoder.write(&record(columns, row), out)?
+            }
         }
         Ok(())
     }
@@ -115,18 +124,30 @@ impl MessageEncoder {
         mut send: impl FnMut(EncodedMessage<'_>) -> Result<()>,
     ) -> Result<Vec<(usize, Error)>> {
         let key_rows = with_trimmed_numbers(&rows.project(&self.key_columns)?)?;
-        let (keys, values) = (PreparedEncoder::new(&self.key, &key_rows)?, PreparedEncoder::new(&self.value, rows)?);
-        let source = serde_json::json!({ "connector": "eddyline", "name": self.sink, "ts_ms": millis }).to_string();
+        let (keys, values) =
+            (PreparedEncoder::new(&self.key, &key_rows)?, PreparedEncoder::new(&self.value, rows)?);
+        let source =
+            serde_json::json!({ "connector": "eddyline", "name": self.sink, "ts_ms": millis })
+                .to_string();
         let (mut key, mut value, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
-        for (row, kind) in kinds.values().iter().copied().enumerate().filter(|(_, kind)| !matches!(*kind, change::BEFORE | change::SKIPPED))
+        for (row, kind) in kinds
+            .values()
+            .iter()
+            .copied()
+            .enumerate()
+            .filter(|(_, kind)| !matches!(*kind, change::BEFORE | change::SKIPPED))
         {
             key.clear();
             value.clear();
             let has_key = !self.key_columns.is_empty();
-            let written = if has_key { keys.row(row, &mut key) } else { Ok(()) }.and_then(|()| match (self.format, kind) {
-                (ChangeFormat::Debezium, _) => event(&values, row, kind, &source, millis, &mut value),
-                (_, change::DELETE) => Ok(()),
-                _ => values.row(row, &mut value),
+            let written = if has_key { keys.row(row, &mut key) } else { Ok(()) }.and_then(|()| {
+                match (self.format, kind) {
+                    (ChangeFormat::Debezium, _) => {
+                        event(&values, row, kind, &source, millis, &mut value)
+                    }
+                    (_, change::DELETE) => Ok(()),
+                    _ => values.row(row, &mut value),
+                }
             });
             if let Err(error) = written {
                 rejected.push((row, error));
@@ -145,17 +166,32 @@ impl MessageEncoder {
     }
 }
 
-fn event(values: &PreparedEncoder<'_>, row: usize, kind: i16, source: &str, millis: u64, out: &mut Vec<u8>) -> Result<()> {
+fn event(
+    values: &PreparedEncoder<'_>,
+    row: usize,
+    kind: i16,
+    source: &str,
+    millis: u64,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     let (before, after, op) = match kind {
         change::DELETE => (Some(row), None, "d"),
         change::AFTER => (row.checked_sub(1), Some(row), "u"),
         _ => (None, Some(row), "c"),
     };
     if let PreparedEncoder::Binary(encoder, columns) = values {
-        let [before, after] = [before, after].map(|row| row.map_or(Datum::Null, |row| record(columns, row)));
+        let [before, after] =
+            [before, after].map(|row| row.map_or(Datum::Null, |row| record(columns, row)));
         let time = Datum::Integer(millis as i64);
-        let fields = [("before", before), ("after", after), ("op", Datum::text(op)), ("source", Datum::Json(source)), ("ts_ms", time)];
-        return encoder.write(&Datum::Record(fields.map(|(name, value)| (name.into(), value)).into()), out);
+        let fields = [
+            ("before", before),
+            ("after", after),
+            ("op", Datum::text(op)),
+            ("source", Datum::Json(source)),
+            ("ts_ms", time),
+        ];
+        return encoder
+            .write(&Datum::Record(fields.map(|(name, value)| (name.into(), value)).into()), out);
     }
     for (name, row) in [("{\"before\":", before), (",\"after\":", after)] {
         out.extend_from_slice(name.as_bytes());
@@ -164,17 +200,27 @@ fn event(values: &PreparedEncoder<'_>, row: usize, kind: i16, source: &str, mill
             None => out.extend_from_slice(b"null"),
         }
     }
-    out.extend_from_slice(format!(",\"op\":\"{op}\",\"source\":{source},\"ts_ms\":{millis}}}").as_bytes());
+    out.extend_from_slice(
+        format!(",\"op\":\"{op}\",\"source\":{source},\"ts_ms\":{millis}}}").as_bytes(),
+    );
     Ok(())
 }
 
 /// `1.0` and `1.00` are one key, so they must have one partition and replace each other in a compacted topic.
 pub fn with_trimmed_numbers(keys: &RecordBatch) -> Result<RecordBatch> {
     let trimmed = |column: &arrow::array::ArrayRef| {
-        if *column.data_type() == eddyline_types::numeric::NUMERIC { eddyline_types::key::canonical(column) } else { Ok(column.clone()) }
+        if *column.data_type() == eddyline_types::numeric::NUMERIC {
+            eddyline_types::key::canonical(column)
+        } else {
+            Ok(column.clone())
+        }
     };
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(keys.num_rows()));
-    Ok(RecordBatch::try_new_with_options(keys.schema(), keys.columns().iter().map(trimmed).collect::<Result<_>>()?, &options)?)
+    Ok(RecordBatch::try_new_with_options(
+        keys.schema(),
+        keys.columns().iter().map(trimmed).collect::<Result<_>>()?,
+        &options,
+    )?)
 }
 
 #[cfg(test)]
@@ -184,13 +230,25 @@ mod tests {
     use std::sync::Arc;
 
     fn messages(format: ChangeFormat) -> Vec<String> {
-        let kinds = Int16Array::from(vec![change::PUT, change::BEFORE, change::AFTER, change::DELETE]);
+        let kinds =
+            Int16Array::from(vec![change::PUT, change::BEFORE, change::AFTER, change::DELETE]);
         let id = Arc::new(Int32Array::from(vec![1, 2, 2, 3])) as ArrayRef;
-        let name = Arc::new(StringArray::from(vec![Some("a"), Some("b"), None, Some("d")])) as ArrayRef;
-        let rows = RecordBatch::try_from_iter_with_nullable([("id", id, true), ("name", name, true)]).unwrap();
-        let text = |bytes: Option<&[u8]>| bytes.map_or("-".to_owned(), |b| String::from_utf8(b.to_vec()).unwrap());
+        let name =
+            Arc::new(StringArray::from(vec![Some("a"), Some("b"), None, Some("d")])) as ArrayRef;
+        let rows =
+            RecordBatch::try_from_iter_with_nullable([("id", id, true), ("name", name, true)])
+                .unwrap();
+        let text = |bytes: Option<&[u8]>| {
+            bytes.map_or("-".to_owned(), |b| String::from_utf8(b.to_vec()).unwrap())
+        };
         let mut told = Vec::new();
-        let messages = MessageEncoder { format, value: RowEncoder::Json, key: RowEncoder::Json, key_columns: vec![0], sink: "s".into() };
+        let messages = MessageEncoder {
+            format,
+            value: RowEncoder::Json,
+            key: RowEncoder::Json,
+            key_columns: vec![0],
+            sink: "s".into(),
+        };
         messages
             .each(&kinds, &rows, 5, |EncodedMessage { key, value, .. }| {
                 told.push(format!("{} {}", text(key), text(value)));
@@ -202,13 +260,23 @@ mod tests {
 
     #[test]
     fn changes_become_messages() {
-        let upserts = [r#"{"id":1} {"id":1,"name":"a"}"#, r#"{"id":2} {"id":2,"name":null}"#, r#"{"id":3} -"#];
+        let upserts = [
+            r#"{"id":1} {"id":1,"name":"a"}"#,
+            r#"{"id":2} {"id":2,"name":null}"#,
+            r#"{"id":3} -"#,
+        ];
         assert_eq!(messages(ChangeFormat::Upsert), upserts);
         let source = r#""source":{"connector":"eddyline","name":"s","ts_ms":5},"ts_ms":5}"#;
         let debezium = [
-            format!(r#"{{"id":1}} {{"before":null,"after":{{"id":1,"name":"a"}},"op":"c",{source}"#),
-            format!(r#"{{"id":2}} {{"before":{{"id":2,"name":"b"}},"after":{{"id":2,"name":null}},"op":"u",{source}"#),
-            format!(r#"{{"id":3}} {{"before":{{"id":3,"name":"d"}},"after":null,"op":"d",{source}"#),
+            format!(
+                r#"{{"id":1}} {{"before":null,"after":{{"id":1,"name":"a"}},"op":"c",{source}"#
+            ),
+            format!(
+                r#"{{"id":2}} {{"before":{{"id":2,"name":"b"}},"after":{{"id":2,"name":null}},"op":"u",{source}"#
+            ),
+            format!(
+                r#"{{"id":3}} {{"before":{{"id":3,"name":"d"}},"after":null,"op":"d",{source}"#
+            ),
             r#"{"id":3} -"#.to_owned(),
         ];
         assert_eq!(messages(ChangeFormat::Debezium), debezium);

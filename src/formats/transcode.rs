@@ -28,10 +28,18 @@ const SIGNATURES: [(&[u8], &str, &str); 9] = [
 
 /// Rejects a known binary format and names it.
 pub fn check_is_text(head: &[u8]) -> Result<()> {
-    let tar = head.get(257..263).filter(|magic| *magic == b"ustar\0" || *magic == b"ustar " && head[99] == 0);
-    let known = SIGNATURES.iter().find(|(magic, ..)| head.starts_with(magic)).map(|(_, what, hint)| (*what, *hint));
+    let tar = head
+        .get(257..263)
+        .filter(|magic| *magic == b"ustar\0" || *magic == b"ustar " && head[99] == 0);
+    let known = SIGNATURES
+        .iter()
+        .find(|(magic, ..)| head.starts_with(magic))
+        .map(|(_, what, hint)| (*what, *hint));
     match known.or(tar.map(|_| ("a tar archive", "Unpack it."))) {
-        Some((what, hint)) => Err(Error::user(SqlState::DATA_EXCEPTION, format!("the file is {what}")).with_hint(hint)),
+        Some((what, hint)) => {
+            Err(Error::user(SqlState::DATA_EXCEPTION, format!("the file is {what}"))
+                .with_hint(hint))
+        }
         None => Ok(()),
     }
 }
@@ -51,7 +59,10 @@ pub fn newline(head: &[u8], quote: Option<u8>) -> u8 {
 /// A character set by one of its usual names, such as `latin1`, `win1252` or `shift_jis`.
 pub fn charset(name: &str) -> Option<&'static Charset> {
     let name = name.to_ascii_lowercase();
-    let windows = name.strip_prefix("win").filter(|number| number.parse::<u16>().is_ok()).map(|number| format!("windows-{number}"));
+    let windows = name
+        .strip_prefix("win")
+        .filter(|number| number.parse::<u16>().is_ok())
+        .map(|number| format!("windows-{number}"));
     let name = windows.unwrap_or(name).replace("utf16", "utf-16").replace("latin-1", "latin1");
     Charset::for_label_no_replacement(name.as_bytes())
 }
@@ -63,7 +74,11 @@ fn charset_of(head: &[u8], stated: Option<&'static Charset>) -> Option<&'static 
         [0, 1..=255, 0, 1..=255, ..] => Some(UTF_16BE),
         _ => None,
     };
-    Charset::for_bom(head).map(|(charset, _)| charset).or(stated).or(unmarked).filter(|charset| *charset != UTF_8)
+    Charset::for_bom(head)
+        .map(|(charset, _)| charset)
+        .or(stated)
+        .or(unmarked)
+        .filter(|charset| *charset != UTF_8)
 }
 
 enum Decompressor {
@@ -88,7 +103,11 @@ impl Decompressor {
     fn step(&mut self, input: &[u8], out: &mut Vec<u8>) -> std::io::Result<usize> {
         match self {
             Decompressor::Gzip(decoder) => {
-                let read = if input.is_empty() { decoder.flush().map(|()| 0) } else { decoder.write(input) }?;
+                let read = if input.is_empty() {
+                    decoder.flush().map(|()| 0)
+                } else {
+                    decoder.write(input)
+                }?;
                 out.append(decoder.get_mut());
                 Ok(read)
             }
@@ -125,7 +144,10 @@ fn damaged(why: impl std::fmt::Display) -> Error {
 
 /// The error for data above the decompression limit.
 pub fn too_large(limit: u64) -> Error {
-    Error::user(SqlState::LIMIT_EXCEEDED, format!("the data is larger than {limit} bytes when it is decompressed"))
+    Error::user(
+        SqlState::LIMIT_EXCEEDED,
+        format!("the data is larger than {limit} bytes when it is decompressed"),
+    )
 }
 
 /// Turns the bytes of a file into UTF-8, a bounded piece at a time.
@@ -143,7 +165,12 @@ impl Transcoder {
         check_is_text(head)?;
         let inflater = Decompressor::of(head)?;
         let is_needed = inflater.is_some() || charset_of(head, stated).is_some();
-        Ok(is_needed.then_some(Transcoder { inflater, stated, decoder: None, inflated: Vec::new() }))
+        Ok(is_needed.then_some(Transcoder {
+            inflater,
+            stated,
+            decoder: None,
+            inflated: Vec::new(),
+        }))
     }
 
     /// Consumes some input, appends its text, and returns how much it consumed.
@@ -178,14 +205,16 @@ impl Transcoder {
     }
 
     fn decode(&mut self, last: bool, out: &mut Vec<u8>) {
-        let decoder =
-            self.decoder.get_or_insert_with(|| charset_of(&self.inflated, self.stated).map(Charset::new_decoder_with_bom_removal));
+        let decoder = self.decoder.get_or_insert_with(|| {
+            charset_of(&self.inflated, self.stated).map(Charset::new_decoder_with_bom_removal)
+        });
         let Some(decoder) = decoder else { return out.append(&mut self.inflated) };
         let mut input = &self.inflated[..];
         loop {
             let start = out.len();
             out.resize(start + 3 * input.len().min(4096) + 16, 0);
-            let (result, read, written) = decoder.decode_to_utf8_without_replacement(input, &mut out[start..], last);
+            let (result, read, written) =
+                decoder.decode_to_utf8_without_replacement(input, &mut out[start..], last);
             out.truncate(start + written);
             input = &input[read..];
             match result {
@@ -205,7 +234,11 @@ pub fn truncated() -> Error {
 }
 
 /// A whole text as UTF-8 without a byte order mark, of at most `limit` bytes.
-pub fn to_utf8<'a>(bytes: &'a [u8], stated: Option<&'static Charset>, limit: u64) -> Result<std::borrow::Cow<'a, [u8]>> {
+pub fn to_utf8<'a>(
+    bytes: &'a [u8],
+    stated: Option<&'static Charset>,
+    limit: u64,
+) -> Result<std::borrow::Cow<'a, [u8]>> {
     let Some(mut transcoder) = Transcoder::new(bytes, stated)? else {
         return Ok(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes).into());
     };
@@ -236,11 +269,14 @@ mod tests {
     #[test]
     fn every_wrapping_gives_the_same_text() {
         let text = "id,name\n1,é😀\n".repeat(30_000);
-        let little: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let little: Vec<u8> =
+            format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
         let (a, b) = text.as_bytes().split_at(1001);
         let zstd = |bytes: &[u8]| zstd::encode_all(bytes, 1).unwrap();
-        for bytes in [gzip(&little), [gzip(a), gzip(b)].concat(), [zstd(a), zstd(b)].concat(), little, big] {
+        for bytes in
+            [gzip(&little), [gzip(a), gzip(b)].concat(), [zstd(a), zstd(b)].concat(), little, big]
+        {
             assert!(to_utf8(&bytes, None, u64::MAX).unwrap() == text.as_bytes());
         }
         assert_eq!(to_utf8(b"caf\xe9 \x80", charset("WIN1252"), 100).unwrap(), "café €".as_bytes());
@@ -250,16 +286,35 @@ mod tests {
     fn damage_and_bombs_are_refused() {
         let text = "0123456789\n".repeat(100_000);
         for whole in [gzip(text.as_bytes()), zstd::encode_all(text.as_bytes(), 1).unwrap()] {
-            assert!(to_utf8(&whole[..whole.len() - 3], None, u64::MAX).unwrap_err().message().contains("damaged"));
-            assert!(to_utf8(&[&whole[..], b"trailing bytes"].concat(), None, u64::MAX).unwrap_err().message().contains("damaged"));
-            assert_eq!(to_utf8(&whole, None, 500_000).unwrap_err().sqlstate(), SqlState::LIMIT_EXCEEDED);
+            assert!(
+                to_utf8(&whole[..whole.len() - 3], None, u64::MAX)
+                    .unwrap_err()
+                    .message()
+                    .contains("damaged")
+            );
+            assert!(
+                to_utf8(&[&whole[..], b"trailing bytes"].concat(), None, u64::MAX)
+                    .unwrap_err()
+                    .message()
+                    .contains("damaged")
+            );
+            assert_eq!(
+                to_utf8(&whole, None, 500_000).unwrap_err().sqlstate(),
+                SqlState::LIMIT_EXCEEDED
+            );
         }
         assert!(to_utf8(b"PK\x03\x04", None, 9).unwrap_err().message().contains("ZIP"));
     }
 
     #[test]
     fn the_first_line_tells_how_lines_end() {
-        for (text, wanted) in [("a\rb", b'\r'), ("a\r\nb\r", b'\n'), ("a\r\r\nb", b'\n'), ("\"a\rb\"\nc", b'\n'), ("a\r", b'\n')] {
+        for (text, wanted) in [
+            ("a\rb", b'\r'),
+            ("a\r\nb\r", b'\n'),
+            ("a\r\r\nb", b'\n'),
+            ("\"a\rb\"\nc", b'\n'),
+            ("a\r", b'\n'),
+        ] {
             assert_eq!(newline(text.as_bytes(), Some(b'"')), wanted, "{text:?}");
         }
     }

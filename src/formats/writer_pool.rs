@@ -27,7 +27,12 @@ impl WriterPool {
     /// With a writer for each core.
     pub fn new(memory_bytes: usize) -> Self {
         let writers = std::thread::available_parallelism().map_or(1, usize::from);
-        WriterPool { permits: Arc::new(Semaphore::new(writers)), leases: Arc::default(), memory_bytes, writers }
+        WriterPool {
+            permits: Arc::new(Semaphore::new(writers)),
+            leases: Arc::default(),
+            memory_bytes,
+            writers,
+        }
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -49,7 +54,10 @@ impl WriterPool {
     }
 
     /// Starts work as soon as a writer is free.
-    pub async fn start<T: Send + 'static>(&self, work: impl FnOnce() -> Result<T> + Send + 'static) -> WriterTask<T> {
+    pub async fn start<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> WriterTask<T> {
         let permit = self.permits.clone().acquire_owned().await;
         WriterTask(spawn::computing(async move {
             let _permit = permit;
@@ -76,7 +84,9 @@ pub struct WriterTask<T>(pub JoinHandle<Result<T>>);
 
 impl<T> WriterTask<T> {
     pub async fn join(mut self) -> Result<T> {
-        (&mut self.0).await.map_err(|error| Error::internal(format!("a file writer has failed: {error}")))?
+        (&mut self.0)
+            .await
+            .map_err(|error| Error::internal(format!("a file writer has failed: {error}")))?
     }
 }
 

@@ -33,7 +33,11 @@ fn change(segment: &mut HnswSegment, record: RedoRecord<'_>, log: &mut RedoLog) 
 }
 
 /// Logs the links that a list has gained.
-fn set_links(segment: &mut HnswSegment, LinkList { node, layer, links }: &LinkList, log: &mut RedoLog) {
+fn set_links(
+    segment: &mut HnswSegment,
+    LinkList { node, layer, links }: &LinkList,
+    log: &mut RedoLog,
+) {
     let (node, layer) = (*node, *layer);
     if segment.neighbours(node, layer).is_empty() && !links.is_empty() {
         let targets = Vec::from_iter(links.iter().map(|link| link.node().to_le_bytes()));
@@ -41,7 +45,11 @@ fn set_links(segment: &mut HnswSegment, LinkList { node, layer, links }: &LinkLi
     }
     for (slot, link) in links.iter().enumerate() {
         if segment.neighbours(node, layer).get(slot) != Some(&link.node()) {
-            change(segment, RedoRecord::Link { node, layer, slot: slot as u8, target: link.node() }, log);
+            change(
+                segment,
+                RedoRecord::Link { node, layer, slot: slot as u8, target: link.node() },
+                log,
+            );
         }
     }
 }
@@ -49,7 +57,11 @@ fn set_links(segment: &mut HnswSegment, LinkList { node, layer, links }: &LinkLi
 impl SegmentWriter {
     /// Continues a segment whose whole log was replayed.
     pub fn new(segment: HnswSegment) -> Self {
-        SegmentWriter { segment: SharedSegment::new(segment), by_hash: HashMap::new(), lengths: Default::default() }
+        SegmentWriter {
+            segment: SharedSegment::new(segment),
+            by_hash: HashMap::new(),
+            lengths: Default::default(),
+        }
     }
 
     pub fn segment(&self) -> &SharedSegment {
@@ -57,7 +69,9 @@ impl SegmentWriter {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.segment.read().memory_bytes() + self.by_hash.allocation_size() + 4 * (self.lengths[0].len() + self.lengths[1].len())
+        self.segment.read().memory_bytes()
+            + self.by_hash.allocation_size()
+            + 4 * (self.lengths[0].len() + self.lengths[1].len())
     }
 
     /// Closes an epoch, with the stamps of its pages. Searches for those pages see its changes from now on.
@@ -82,11 +96,14 @@ impl SegmentWriter {
         }
         let (mut new, mut nodes) = (Vec::new(), Vec::new());
         for (_, vector) in rows {
-            let (hash, planner) = (vector_hash(vector), LinkPlanner { segment: &segment, lengths, new: &new });
+            let (hash, planner) =
+                (vector_hash(vector), LinkPlanner { segment: &segment, lengths, new: &new });
             let known = by_hash.get(&hash).copied().filter(|node| planner.vector(*node) == *vector);
             nodes.push(known.unwrap_or_else(|| {
                 // Each layer has one in `m` of the nodes below it.
-                let level = (u64::MAX / hash.max(1)).ilog(segment.shape.m as u64).min(MAX_LEVEL.into()) as u8;
+                let level = (u64::MAX / hash.max(1))
+                    .ilog(segment.shape.m as u64)
+                    .min(MAX_LEVEL.into()) as u8;
                 let node = (first + new.len()) as u32;
                 by_hash.insert(hash, node);
                 new.push(NewNode { node, level, vector });
@@ -98,20 +115,34 @@ impl SegmentWriter {
 
         // A search must not meet a node without its links: it may be the start.
         let segment = &mut *shared.write();
-        new.iter().for_each(|new| change(segment, RedoRecord::Node { level: new.level, vector: &bytes_of(new.vector) }, log));
+        new.iter().for_each(|new| {
+            change(
+                segment,
+                RedoRecord::Node { level: new.level, vector: &bytes_of(new.vector) },
+                log,
+            )
+        });
         cover(lengths, segment);
         for list in &lists {
             set_links(segment, list, log);
             let (kind, at) = segment.list_of(list.node, list.layer);
-            lengths[kind][at + 1..].iter_mut().zip(&list.links).for_each(|(length, link)| *length = link.distance());
+            lengths[kind][at + 1..]
+                .iter_mut()
+                .zip(&list.links)
+                .for_each(|(length, link)| *length = link.distance());
         }
         let first_entry = segment.entry_count();
-        rows.iter().zip(nodes).for_each(|((key, _), node)| change(segment, RedoRecord::Entry { node, key }, log));
+        rows.iter()
+            .zip(nodes)
+            .for_each(|((key, _), node)| change(segment, RedoRecord::Entry { node, key }, log));
         first_entry..segment.entry_count()
     }
 }
 
 /// Makes room for the length of every link.
 fn cover(lengths: &mut [Vec<f32>; 2], segment: &HnswSegment) {
-    lengths.iter_mut().zip(&segment.links).for_each(|(lengths, links)| lengths.resize(links.len(), f32::NAN));
+    lengths
+        .iter_mut()
+        .zip(&segment.links)
+        .for_each(|(lengths, links)| lengths.resize(links.len(), f32::NAN));
 }

@@ -52,13 +52,18 @@ impl LinkPlanner<'_> {
         let own = parallel_map(self.new, 1, |new| self.own_lists(new));
         let mut gained = Vec::new();
         for list in own.iter().flatten() {
-            gained.extend(list.links.iter().map(|to| ((to.node(), list.layer), SearchCandidate::new(to.distance(), list.node))));
+            gained.extend(list.links.iter().map(|to| {
+                ((to.node(), list.layer), SearchCandidate::new(to.distance(), list.node))
+            }));
         }
         gained.sort_unstable();
         let gained = Vec::from_iter(gained.chunk_by(|a, b| a.0 == b.0));
         let changed = parallel_map(&gained, LISTS_PER_TASK, |gained| {
             let (node, layer) = gained[0].0;
-            let mut links = self.position(node).map_or_else(|| self.stored(node, layer), |at| own[at][usize::from(layer)].links.clone());
+            let mut links = self.position(node).map_or_else(
+                || self.stored(node, layer),
+                |at| own[at][usize::from(layer)].links.clone(),
+            );
             gained.iter().for_each(|(_, new)| self.add_link(&mut links, layer, *new));
             LinkList { node, layer, links }
         });
@@ -71,15 +76,23 @@ impl LinkPlanner<'_> {
         let mut found = Vec::from_iter(segment.descend(new.vector, new.level));
         let mut lists = Vec::new();
         for layer in (0..=new.level).rev() {
-            let earlier = self.new.iter().filter(|other| other.node < new.node && other.level >= layer);
-            let mut candidates = Vec::from_iter(earlier.map(|other| self.candidate(new.vector, other.node)));
+            let earlier =
+                self.new.iter().filter(|other| other.node < new.node && other.level >= layer);
+            let mut candidates =
+                Vec::from_iter(earlier.map(|other| self.candidate(new.vector, other.node)));
             if segment.start.is_some_and(|(_, top)| layer <= top) {
-                found = segment.search_layer(new.vector, &found, layer, shape.ef_construction, |_| true);
+                found =
+                    segment
+                        .search_layer(new.vector, &found, layer, shape.ef_construction, |_| true);
                 candidates.extend(&found);
             }
             candidates.sort_unstable();
             candidates.truncate(shape.ef_construction);
-            lists.push(LinkList { node: new.node, layer, links: self.select(&candidates, shape.links_on(layer)) });
+            lists.push(LinkList {
+                node: new.node,
+                layer,
+                links: self.select(&candidates, shape.links_on(layer)),
+            });
         }
         lists.reverse();
         lists
@@ -91,13 +104,19 @@ impl LinkPlanner<'_> {
             true => self.candidate(self.vector(node), *other),
             false => SearchCandidate::new(*length, *other),
         };
-        self.segment.neighbours(node, layer).iter().zip(&self.lengths[kind][at + 1..]).map(link).collect()
+        self.segment
+            .neighbours(node, layer)
+            .iter()
+            .zip(&self.lengths[kind][at + 1..])
+            .map(link)
+            .collect()
     }
 
     /// Whether a node in `by` is closer to the candidate than the length of the candidate's link.
     fn is_covered(&self, candidate: SearchCandidate, by: &[SearchCandidate]) -> bool {
         let vector = self.vector(candidate.node());
-        by.iter().any(|other| self.candidate(vector, other.node()).distance() <= candidate.distance())
+        by.iter()
+            .any(|other| self.candidate(vector, other.node()).distance() <= candidate.distance())
     }
 
     /// Links in different directions first, then the nearest of the others.
@@ -113,10 +132,18 @@ impl LinkPlanner<'_> {
     }
 
     /// Whether no selected candidate before this one covers it. Candidates are looked at only as far as the answer needs.
-    fn is_selected(&self, sorted: &[SearchCandidate], at: usize, known: &mut [Option<bool>]) -> bool {
+    fn is_selected(
+        &self,
+        sorted: &[SearchCandidate],
+        at: usize,
+        known: &mut [Option<bool>],
+    ) -> bool {
         let is_selected = known[at].unwrap_or_else(|| {
-            !(0..at)
-                .any(|by| known[by] != Some(false) && self.is_covered(sorted[at], &sorted[by..=by]) && self.is_selected(sorted, by, known))
+            !(0..at).any(|by| {
+                known[by] != Some(false)
+                    && self.is_covered(sorted[at], &sorted[by..=by])
+                    && self.is_selected(sorted, by, known)
+            })
         });
         *known[at].insert(is_selected)
     }
@@ -130,7 +157,10 @@ impl LinkPlanner<'_> {
         let mut all = [links.as_slice(), &[new]].concat();
         all.sort_unstable();
         let mut known = vec![None; all.len()];
-        let lost = all[(1..=count).rev().find(|at| !self.is_selected(&all, *at, &mut known)).unwrap_or(count)];
+        let lost = all[(1..=count)
+            .rev()
+            .find(|at| !self.is_selected(&all, *at, &mut known))
+            .unwrap_or(count)];
         links.iter_mut().filter(|link| **link == lost).for_each(|link| *link = new);
     }
 }

@@ -33,7 +33,8 @@ pub fn stamp(previous: u64, page: &[u8]) -> u64 {
 }
 
 pub(crate) fn damaged() -> Error {
-    Error::corruption("a page of a vector index is damaged").with_hint("Drop the index and create it again.")
+    Error::corruption("a page of a vector index is damaged")
+        .with_hint("Drop the index and create it again.")
 }
 
 impl RedoLog {
@@ -47,11 +48,18 @@ impl RedoLog {
         let mut put = |parts: &[&[u8]]| parts.iter().for_each(|part| page.extend_from_slice(part));
         match record {
             RedoRecord::Node { level, vector } => put(&[&[1, level], vector.as_flattened()]),
-            RedoRecord::Links { node, layer, targets } => {
-                put(&[&[2], &node.to_le_bytes(), &[layer, targets.len() as u8], targets.as_flattened()])
+            RedoRecord::Links { node, layer, targets } => put(&[
+                &[2],
+                &node.to_le_bytes(),
+                &[layer, targets.len() as u8],
+                targets.as_flattened(),
+            ]),
+            RedoRecord::Link { node, layer, slot, target } => {
+                put(&[&[3], &node.to_le_bytes(), &[layer, slot], &target.to_le_bytes()])
             }
-            RedoRecord::Link { node, layer, slot, target } => put(&[&[3], &node.to_le_bytes(), &[layer, slot], &target.to_le_bytes()]),
-            RedoRecord::Entry { node, key } => put(&[&[4], &node.to_le_bytes(), &(key.len() as u32).to_le_bytes(), key]),
+            RedoRecord::Entry { node, key } => {
+                put(&[&[4], &node.to_le_bytes(), &(key.len() as u32).to_le_bytes(), key])
+            }
             RedoRecord::Remove { entry } => put(&[&[5], &entry.to_le_bytes()]),
         }
         self.pages.push(page);
@@ -62,7 +70,9 @@ impl<'a> RedoRecord<'a> {
     /// Takes the next record off a page.
     pub(crate) fn take(page: &mut &'a [u8], dimensions: usize) -> Option<Self> {
         let byte = |page: &mut &'a [u8]| page.split_off_first().copied();
-        let words = |page: &mut &'a [u8], count: usize| Some(page.split_off(..4 * count)?.as_chunks::<4>().0);
+        let words = |page: &mut &'a [u8], count: usize| {
+            Some(page.split_off(..4 * count)?.as_chunks::<4>().0)
+        };
         let number = |page: &mut &'a [u8]| Some(u32::from_le_bytes(words(page, 1)?[0]));
         Some(match byte(page)? {
             1 => RedoRecord::Node { level: byte(page)?, vector: words(page, dimensions)? },
@@ -70,7 +80,12 @@ impl<'a> RedoRecord<'a> {
                 let (node, layer, count) = (number(page)?, byte(page)?, byte(page)?);
                 RedoRecord::Links { node, layer, targets: words(page, count.into())? }
             }
-            3 => RedoRecord::Link { node: number(page)?, layer: byte(page)?, slot: byte(page)?, target: number(page)? },
+            3 => RedoRecord::Link {
+                node: number(page)?,
+                layer: byte(page)?,
+                slot: byte(page)?,
+                target: number(page)?,
+            },
             4 => {
                 let (node, length) = (number(page)?, number(page)?);
                 RedoRecord::Entry { node, key: page.split_off(..length as usize)? }

@@ -13,7 +13,9 @@ pub(crate) struct SearchCandidate(u64);
 impl SearchCandidate {
     pub fn new(distance: f32, node: u32) -> Self {
         let bits = distance.to_bits();
-        SearchCandidate(u64::from(if bits >> 31 == 0 { bits | 1 << 31 } else { !bits }) << 32 | u64::from(node))
+        SearchCandidate(
+            u64::from(if bits >> 31 == 0 { bits | 1 << 31 } else { !bits }) << 32 | u64::from(node),
+        )
     }
 
     pub fn node(self) -> u32 {
@@ -62,7 +64,12 @@ impl HnswSegment {
         let (start, top) = self.start?;
         let mut best = self.candidate(query, start);
         for layer in (level + 1..=top).rev() {
-            let nearest = |from: SearchCandidate| self.neighbours(from.node(), layer).iter().map(|node| self.candidate(query, *node)).min();
+            let nearest = |from: SearchCandidate| {
+                self.neighbours(from.node(), layer)
+                    .iter()
+                    .map(|node| self.candidate(query, *node))
+                    .min()
+            };
             while let Some(nearer) = nearest(best).filter(|nearer| *nearer < best) {
                 best = nearer;
             }
@@ -81,14 +88,25 @@ impl HnswSegment {
     ) -> Vec<SearchCandidate> {
         VISITED.with_borrow_mut(|visited| {
             visited.begin(self.node_count());
-            let mut open: BinaryHeap<_> = starts.iter().filter(|start| visited.is_new(start.node())).map(|start| Reverse(*start)).collect();
-            let mut found: BinaryHeap<SearchCandidate> = starts.iter().copied().filter(|start| counts(start.node())).collect();
+            let mut open: BinaryHeap<_> = starts
+                .iter()
+                .filter(|start| visited.is_new(start.node()))
+                .map(|start| Reverse(*start))
+                .collect();
+            let mut found: BinaryHeap<SearchCandidate> =
+                starts.iter().copied().filter(|start| counts(start.node())).collect();
             let is_beyond = |found: &BinaryHeap<SearchCandidate>, next: SearchCandidate| {
                 found.len() >= ef && found.peek().is_some_and(|last| next > *last)
             };
             let mut fresh = Vec::with_capacity(self.shape.links_on(0));
-            while let Some(Reverse(nearest)) = open.pop().filter(|Reverse(nearest)| !is_beyond(&found, *nearest)) {
-                fresh.extend(self.neighbours(nearest.node(), layer).iter().filter(|node| visited.is_new(**node)));
+            while let Some(Reverse(nearest)) =
+                open.pop().filter(|Reverse(nearest)| !is_beyond(&found, *nearest))
+            {
+                fresh.extend(
+                    self.neighbours(nearest.node(), layer)
+                        .iter()
+                        .filter(|node| visited.is_new(**node)),
+                );
                 fresh.iter().for_each(|node| prefetch(self.vector(*node)));
                 for next in fresh.drain(..).map(|node| self.candidate(query, node)) {
                     if is_beyond(&found, next) {
@@ -110,8 +128,12 @@ impl HnswSegment {
     /// The ranks and keys of the approximately `ef` nearest entries to a prepared vector, as of the first `pages` log pages.
     pub fn nearest(&self, query: &[f32], ef: usize, pages: u32) -> Vec<(f32, &[u8])> {
         let start = self.descend(query, 0);
-        let nodes = self.search_layer(query, start.as_slice(), 0, ef, |node| self.entries_of(node, pages).next().is_some());
-        let entries = nodes.into_iter().flat_map(|found| self.entries_of(found.node(), pages).map(move |entry| (found.distance(), entry)));
+        let nodes = self.search_layer(query, start.as_slice(), 0, ef, |node| {
+            self.entries_of(node, pages).next().is_some()
+        });
+        let entries = nodes.into_iter().flat_map(|found| {
+            self.entries_of(found.node(), pages).map(move |entry| (found.distance(), entry))
+        });
         entries.take(ef).map(|(distance, entry)| (distance, self.key(entry))).collect()
     }
 }

@@ -81,7 +81,9 @@ impl HnswSegment {
     /// Applies records of the writer's open epoch, which no search sees yet.
     pub fn replay_unstored(&mut self, mut page: &[u8]) -> Result<()> {
         while !page.is_empty() {
-            RedoRecord::take(&mut page, self.shape.dimensions).and_then(|record| self.apply(record)).ok_or_else(damaged)?;
+            RedoRecord::take(&mut page, self.shape.dimensions)
+                .and_then(|record| self.apply(record))
+                .ok_or_else(damaged)?;
         }
         Ok(())
     }
@@ -91,15 +93,30 @@ impl HnswSegment {
         match record {
             RedoRecord::Node { level, vector } => self.add_node(level, vector),
             RedoRecord::Links { node, layer, targets } => {
-                targets.iter().enumerate().try_for_each(|(slot, target)| self.set_link(node, layer, slot, u32::from_le_bytes(*target)))?;
+                targets.iter().enumerate().try_for_each(|(slot, target)| {
+                    self.set_link(node, layer, slot, u32::from_le_bytes(*target))
+                })?;
             }
-            RedoRecord::Link { node, layer, slot, target } => self.set_link(node, layer, slot.into(), target)?,
+            RedoRecord::Link { node, layer, slot, target } => {
+                self.set_link(node, layer, slot.into(), target)?
+            }
             RedoRecord::Entry { node, key } => {
-                let older = std::mem::replace(&mut self.nodes.get_mut(node as usize)?.newest_entry, self.entries.len() as u32);
+                let older = std::mem::replace(
+                    &mut self.nodes.get_mut(node as usize)?.newest_entry,
+                    self.entries.len() as u32,
+                );
                 self.keys.extend_from_slice(key);
-                self.entries.push(HnswEntry { node, older, added: self.pages(), removed: NONE, key_end: self.keys.len() });
+                self.entries.push(HnswEntry {
+                    node,
+                    older,
+                    added: self.pages(),
+                    removed: NONE,
+                    key_end: self.keys.len(),
+                });
             }
-            RedoRecord::Remove { entry } => self.entries.get_mut(entry as usize)?.removed = self.stamps.len() as u32,
+            RedoRecord::Remove { entry } => {
+                self.entries.get_mut(entry as usize)?.removed = self.stamps.len() as u32
+            }
         }
         Some(())
     }
@@ -109,8 +126,13 @@ impl HnswSegment {
         if node.is_multiple_of(BLOCK_NODES) {
             self.vectors.push(Vec::with_capacity(BLOCK_NODES * vector.len()));
         }
-        self.vectors[node / BLOCK_NODES].extend(vector.iter().map(|bytes| f32::from_le_bytes(*bytes)));
-        self.nodes.push(HnswNode { newest_entry: NONE, upper: (self.links[1].len() / (m + 1)) as u32, level });
+        self.vectors[node / BLOCK_NODES]
+            .extend(vector.iter().map(|bytes| f32::from_le_bytes(*bytes)));
+        self.nodes.push(HnswNode {
+            newest_entry: NONE,
+            upper: (self.links[1].len() / (m + 1)) as u32,
+            level,
+        });
         for (lists, room) in self.links.iter_mut().zip([2 * m + 1, usize::from(level) * (m + 1)]) {
             lists.resize(lists.len() + room, 0);
         }
@@ -120,7 +142,8 @@ impl HnswSegment {
     }
 
     fn set_link(&mut self, node: u32, layer: u8, slot: usize, target: u32) -> Option<()> {
-        let is_on_layer = |node: u32| self.nodes.get(node as usize).is_some_and(|node| node.level >= layer);
+        let is_on_layer =
+            |node: u32| self.nodes.get(node as usize).is_some_and(|node| node.level >= layer);
         if !is_on_layer(node) || !is_on_layer(target) || slot >= self.shape.links_on(layer) {
             return None;
         }
@@ -135,7 +158,11 @@ impl HnswSegment {
     pub(crate) fn list_of(&self, node: u32, layer: u8) -> (usize, usize) {
         match layer {
             0 => (0, node as usize * (2 * self.shape.m + 1)),
-            _ => (1, (self.nodes[node as usize].upper as usize + usize::from(layer) - 1) * (self.shape.m + 1)),
+            _ => (
+                1,
+                (self.nodes[node as usize].upper as usize + usize::from(layer) - 1)
+                    * (self.shape.m + 1),
+            ),
         }
     }
 
@@ -158,12 +185,17 @@ impl HnswSegment {
     /// The entries of a node as of the first `pages` log pages.
     pub(crate) fn entries_of(&self, node: u32, pages: u32) -> impl Iterator<Item = u32> {
         let some = |entry: u32| Some(entry).filter(|entry| *entry != NONE);
-        let all = std::iter::successors(some(self.nodes[node as usize].newest_entry), move |at| some(self.entries[*at as usize].older));
-        all.filter(move |at| self.entries[*at as usize].added < pages && self.entries[*at as usize].removed >= pages)
+        let all = std::iter::successors(some(self.nodes[node as usize].newest_entry), move |at| {
+            some(self.entries[*at as usize].older)
+        });
+        all.filter(move |at| {
+            self.entries[*at as usize].added < pages && self.entries[*at as usize].removed >= pages
+        })
     }
 
     pub(crate) fn key(&self, entry: u32) -> &[u8] {
-        let start = (entry as usize).checked_sub(1).map_or(0, |before| self.entries[before].key_end);
+        let start =
+            (entry as usize).checked_sub(1).map_or(0, |before| self.entries[before].key_end);
         &self.keys[start..self.entries[entry as usize].key_end]
     }
 
@@ -174,11 +206,19 @@ impl HnswSegment {
 
     /// The key and the vector of an entry, unless it is removed.
     pub fn entry(&self, entry: u32) -> Option<(&[u8], &[f32])> {
-        self.entries.get(entry as usize).filter(|found| found.removed == NONE).map(|found| (self.key(entry), self.vector(found.node)))
+        self.entries
+            .get(entry as usize)
+            .filter(|found| found.removed == NONE)
+            .map(|found| (self.key(entry), self.vector(found.node)))
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let words = self.vectors.len() * BLOCK_NODES * self.shape.dimensions + self.links[0].len() + self.links[1].len();
-        4 * words + size_of_val(self.nodes.as_slice()) + size_of_val(self.entries.as_slice()) + self.keys.len()
+        let words = self.vectors.len() * BLOCK_NODES * self.shape.dimensions
+            + self.links[0].len()
+            + self.links[1].len();
+        4 * words
+            + size_of_val(self.nodes.as_slice())
+            + size_of_val(self.entries.as_slice())
+            + self.keys.len()
     }
 }

@@ -42,8 +42,16 @@ impl SharedSegments {
     }
 
     /// The writer's graph, if its first `pages` pages end with a stamp.
-    pub fn find(&self, log: (TableId, i64), shape: HnswParams, pages: u32, stamp: u64) -> Option<SharedSegment> {
-        let graph = SharedSegment(self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&log)?.upgrade()?);
+    pub fn find(
+        &self,
+        log: (TableId, i64),
+        shape: HnswParams,
+        pages: u32,
+        stamp: u64,
+    ) -> Option<SharedSegment> {
+        let graph = SharedSegment(
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&log)?.upgrade()?,
+        );
         let fits = |graph: &HnswSegment| graph.shape == shape && graph.has(pages, stamp);
         let is_usable = fits(&graph.read());
         is_usable.then_some(graph)

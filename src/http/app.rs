@@ -43,7 +43,11 @@ impl HttpState {
     }
 
     /// The warnings about columns of a webhook table that no field of its requests fills.
-    pub(crate) fn missing_columns(&self, table: ObjectId, columns: &mut RowBatchBuilder) -> Vec<ErrorRecord> {
+    pub(crate) fn missing_columns(
+        &self,
+        table: ObjectId,
+        columns: &mut RowBatchBuilder,
+    ) -> Vec<ErrorRecord> {
         let mut tables = self.missing_columns.lock();
         if !tables.contains_key(&table) {
             let catalog = self.frontend.catalog();
@@ -54,10 +58,15 @@ impl HttpState {
 
     /// Waits for a slot.
     pub(crate) async fn admit(&self) -> Result<RequestPermit, HttpError> {
-        match clock::timeout(self.options.admission_wait, self.slots.clone().acquire_owned()).await {
+        match clock::timeout(self.options.admission_wait, self.slots.clone().acquire_owned()).await
+        {
             Some(Ok(slot)) => Ok(slot),
             Some(Err(_)) | None => {
-                let error = Error::new(ErrorKind::Unavailable, SqlState::TOO_MANY_CONNECTIONS, "too many concurrent requests");
+                let error = Error::new(
+                    ErrorKind::Unavailable,
+                    SqlState::TOO_MANY_CONNECTIONS,
+                    "too many concurrent requests",
+                );
                 Err(error.with_hint("Try again later.").into())
             }
         }
@@ -89,38 +98,76 @@ impl HttpState {
         let mut task = AbortOnDrop(spawn::task("http request", future));
         match clock::timeout(self.options.deadline, &mut task.0).await {
             Some(Ok(answer)) => answer,
-            Some(Err(e)) if e.is_panic() => Err(Error::internal("request handler panicked; see the server log").into()),
-            Some(Err(_)) => Err(Error::new(ErrorKind::Unavailable, SqlState::ADMIN_SHUTDOWN, "the server is shutting down").into()),
-            None => Err(Error::cancelled(format!("the request took longer than {} s", self.options.deadline.as_secs())).into()),
+            Some(Err(e)) if e.is_panic() => {
+                Err(Error::internal("request handler panicked; see the server log").into())
+            }
+            Some(Err(_)) => Err(Error::new(
+                ErrorKind::Unavailable,
+                SqlState::ADMIN_SHUTDOWN,
+                "the server is shutting down",
+            )
+            .into()),
+            None => Err(Error::cancelled(format!(
+                "the request took longer than {} s",
+                self.options.deadline.as_secs()
+            ))
+            .into()),
         }
     }
 
     /// The whole body, up to the limit.
-    pub(crate) async fn body(&self, request: &HttpRequest, payload: web::Payload) -> Result<RequestBody, HttpError> {
-        let is_known = |value: &[u8]| ["identity", "gzip", "deflate"].iter().any(|known| value.eq_ignore_ascii_case(known.as_bytes()));
+    pub(crate) async fn body(
+        &self,
+        request: &HttpRequest,
+        payload: web::Payload,
+    ) -> Result<RequestBody, HttpError> {
+        let is_known = |value: &[u8]| {
+            ["identity", "gzip", "deflate"]
+                .iter()
+                .any(|known| value.eq_ignore_ascii_case(known.as_bytes()))
+        };
         let codings = || request.headers().get_all(actix_web::http::header::CONTENT_ENCODING);
         if codings().count() > 1 || !codings().all(|value| is_known(value.as_bytes())) {
-            let refusal = HttpError::bad_request("the request's Content-Encoding is not supported").with_hint("Use gzip or deflate.");
-            return Err(HttpError { status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE), ..refusal });
+            let refusal = HttpError::bad_request("the request's Content-Encoding is not supported")
+                .with_hint("Use gzip or deflate.");
+            return Err(HttpError {
+                status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE),
+                ..refusal
+            });
         }
         // The limit applies to the decompressed size.
         let mut payload = actix_web::dev::Decompress::from_headers(payload, request.headers());
         let mut body = BytesMut::new();
         let mut held = self.frontend.budget().account(&user(request)).charge();
-        let too_large =
-            || Error::user(SqlState::LIMIT_EXCEEDED, format!("the request's body is larger than {} bytes", self.options.max_body_bytes));
-        let length = request.headers().get(actix_web::http::header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+        let too_large = || {
+            Error::user(
+                SqlState::LIMIT_EXCEEDED,
+                format!("the request's body is larger than {} bytes", self.options.max_body_bytes),
+            )
+        };
+        let length = request
+            .headers()
+            .get(actix_web::http::header::CONTENT_LENGTH)
+            .and_then(|length| length.to_str().ok()?.parse().ok());
         let read = async {
             while let Some(part) = payload.next().await {
-                let part =
-                    part.map_err(|e| Error::user(SqlState::PROTOCOL_VIOLATION, format!("the request's body cannot be read: {e}")))?;
+                let part = part.map_err(|e| {
+                    Error::user(
+                        SqlState::PROTOCOL_VIOLATION,
+                        format!("the request's body cannot be read: {e}"),
+                    )
+                })?;
                 if body.len() + part.len() > self.options.max_body_bytes {
                     return Err(HttpError::from(too_large()));
                 }
                 let bytes = BODY_FACTOR * (body.len() + part.len());
                 if bytes > held.bytes() {
-                    let charged = held.resize_or_wait(bytes.next_power_of_two().min(bytes + CHARGE_STEP)).await;
-                    charged.map_err(|error| if length > Some(self.options.max_body_bytes) { too_large() } else { error })?;
+                    let charged = held
+                        .resize_or_wait(bytes.next_power_of_two().min(bytes + CHARGE_STEP))
+                        .await;
+                    charged.map_err(|error| {
+                        if length > Some(self.options.max_body_bytes) { too_large() } else { error }
+                    })?;
                 }
                 body.extend_from_slice(&part);
             }

@@ -1,6 +1,8 @@
 //! Arrow responses. Types with an internal encoding are sent as text, and `numeric` as a decimal.
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, RecordBatchOptions, StructArray};
+use arrow::array::{
+    Array, ArrayRef, AsArray, ListArray, RecordBatch, RecordBatchOptions, StructArray,
+};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use eddyline_formats::convert::from_arrow::EXTENSION;
 use eddyline_types::Result;
@@ -12,11 +14,15 @@ use std::sync::Arc;
 fn field(own: &FieldRef) -> FieldRef {
     let sent = Field::clone(own);
     Arc::new(match own.data_type() {
-        of if is_json(of) => sent.with_data_type(DataType::Utf8).with_metadata([(EXTENSION.to_owned(), "arrow.json".to_owned())].into()),
+        of if is_json(of) => sent
+            .with_data_type(DataType::Utf8)
+            .with_metadata([(EXTENSION.to_owned(), "arrow.json".to_owned())].into()),
         &NUMERIC => sent.with_data_type(LEGACY_NUMERIC),
         of if is_exported_as_text(of) => sent.with_data_type(DataType::Utf8),
         DataType::List(element) => sent.with_data_type(DataType::List(field(element))),
-        DataType::Struct(parts) => sent.with_data_type(DataType::Struct(parts.iter().map(field).collect())),
+        DataType::Struct(parts) => {
+            sent.with_data_type(DataType::Struct(parts.iter().map(field).collect()))
+        }
         _ => sent,
     })
 }
@@ -38,9 +44,11 @@ fn column(values: &ArrayRef, sent: &Field) -> Result<ArrayRef> {
                 lists.nulls().cloned(),
             )?)
         }
-        DataType::Struct(parts) => {
-            Arc::new(StructArray::try_new(parts.clone(), columns(values.as_struct().columns(), parts)?, values.nulls().cloned())?)
-        }
+        DataType::Struct(parts) => Arc::new(StructArray::try_new(
+            parts.clone(),
+            columns(values.as_struct().columns(), parts)?,
+            values.nulls().cloned(),
+        )?),
         _ => Arc::new(texts(values)),
     })
 }
@@ -50,6 +58,13 @@ pub(crate) fn schema(own: &Schema) -> Schema {
 }
 
 pub(crate) fn batch(own: &RecordBatch) -> Result<RecordBatch> {
-    let (sent, options) = (Arc::new(schema(own.schema_ref())), RecordBatchOptions::new().with_row_count(Some(own.num_rows())));
-    Ok(RecordBatch::try_new_with_options(sent.clone(), columns(own.columns(), sent.fields())?, &options)?)
+    let (sent, options) = (
+        Arc::new(schema(own.schema_ref())),
+        RecordBatchOptions::new().with_row_count(Some(own.num_rows())),
+    );
+    Ok(RecordBatch::try_new_with_options(
+        sent.clone(),
+        columns(own.columns(), sent.fields())?,
+        &options,
+    )?)
 }

@@ -15,7 +15,8 @@ const MAX_ZERO_WIDTH_ROWS: u64 = 1 << 16;
 pub(crate) fn read(body: &[u8]) -> Result<RecordBatch, ArrowError> {
     check(body)?;
     // Where lengths and offsets of buffers do not fit together, the library panics.
-    eddyline_env::panics::decode(|| decode(body)).unwrap_or_else(|| Err(invalid_stream("a buffer is too short for its rows")))
+    eddyline_env::panics::decode(|| decode(body))
+        .unwrap_or_else(|| Err(invalid_stream("a buffer is too short for its rows")))
 }
 
 fn decode(body: &[u8]) -> Result<RecordBatch, ArrowError> {
@@ -49,24 +50,44 @@ fn check(mut rest: &[u8]) -> Result<(), ArrowError> {
         if length == 0 {
             return Ok(());
         }
-        let message =
-            root_as_message(take(&mut rest, length.into())?).map_err(|e| invalid_stream(&format!("a message cannot be read: {e}")))?;
+        let message = root_as_message(take(&mut rest, length.into())?)
+            .map_err(|e| invalid_stream(&format!("a message cannot be read: {e}")))?;
         let body = take(&mut rest, message.bodyLength())?;
         message.header_as_schema().map_or(Ok(()), crate::arrow_schema::check)?;
-        let batch = message.header_as_record_batch().or_else(|| message.header_as_dictionary_batch()?.data());
+        let batch = message
+            .header_as_record_batch()
+            .or_else(|| message.header_as_dictionary_batch()?.data());
         let Some(batch) = batch else { continue };
-        let rows = batch.nodes().into_iter().flatten().map(|n| n.length()).chain([batch.length()]).max().unwrap_or(0);
+        let rows = batch
+            .nodes()
+            .into_iter()
+            .flatten()
+            .map(|n| n.length())
+            .chain([batch.length()])
+            .max()
+            .unwrap_or(0);
         if rows < 0 || rows as u64 > body.len() as u64 * 8 * 256 + MAX_ZERO_WIDTH_ROWS {
             return Err(invalid_stream("a batch has more rows than its bytes can hold"));
         }
-        let is_inside =
-            |b: &Buffer| b.offset() >= 0 && b.length() >= 0 && b.offset().saturating_add(b.length()) as u64 <= body.len() as u64;
+        let is_inside = |b: &Buffer| {
+            b.offset() >= 0
+                && b.length() >= 0
+                && b.offset().saturating_add(b.length()) as u64 <= body.len() as u64
+        };
         if !batch.buffers().into_iter().flatten().all(is_inside) {
             return Err(invalid_stream("a buffer lies outside of its message"));
         }
-        for buffer in batch.buffers().into_iter().flatten().filter(|b| batch.compression().is_some() && b.length() > 0) {
+        for buffer in batch
+            .buffers()
+            .into_iter()
+            .flatten()
+            .filter(|b| batch.compression().is_some() && b.length() > 0)
+        {
             let at = usize::try_from(buffer.offset()).unwrap_or(usize::MAX);
-            let length = body.get(at..at.saturating_add(8)).and_then(|b| b.try_into().ok()).map(i64::from_le_bytes);
+            let length = body
+                .get(at..at.saturating_add(8))
+                .and_then(|b| b.try_into().ok())
+                .map(i64::from_le_bytes);
             // -1 marks an uncompressed buffer.
             decoded = match length {
                 Some(-1) => decoded,
@@ -91,11 +112,13 @@ mod tests {
 
     fn stream(compression: Option<CompressionType>) -> (RecordBatch, Vec<u8>) {
         let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(0..1000));
-        let words: ArrayRef = Arc::new(StringArray::from_iter_values((0..1000).map(|i| format!("word {}", i % 7))));
+        let words: ArrayRef =
+            Arc::new(StringArray::from_iter_values((0..1000).map(|i| format!("word {}", i % 7))));
         let batch = RecordBatch::try_from_iter([("n", numbers), ("w", words)]).unwrap();
         let options = IpcWriteOptions::default().try_with_compression(compression).unwrap();
         let mut bytes = Vec::new();
-        let mut writer = StreamWriter::try_new_with_options(&mut bytes, &batch.schema(), options).unwrap();
+        let mut writer =
+            StreamWriter::try_new_with_options(&mut bytes, &batch.schema(), options).unwrap();
         writer.write(&batch).unwrap();
         writer.finish().unwrap();
         drop(writer);

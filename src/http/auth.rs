@@ -43,17 +43,31 @@ async fn authenticate(app: &HttpState, request: &ServiceRequest) -> Result<Strin
     let exists = app.frontend.catalog().has_database(&database);
     let header = request.headers().get(AUTHORIZATION).and_then(|v| v.to_str().ok());
     let peer = request.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip());
-    let user = match exists.then(|| signed(app, request.request()).map(Ok).or_else(|| tickets::holder(app, request.request()))).flatten() {
+    let user = match exists
+        .then(|| {
+            signed(app, request.request())
+                .map(Ok)
+                .or_else(|| tickets::holder(app, request.request()))
+        })
+        .flatten()
+    {
         Some(user) => user?,
         None => {
             let user = app.frontend.user_of(header.and_then(credentials), peer).await;
-            user.map_err(|error| HttpError { status: Some(StatusCode::UNAUTHORIZED), ..error.into() })?
+            user.map_err(|error| HttpError {
+                status: Some(StatusCode::UNAUTHORIZED),
+                ..error.into()
+            })?
         }
     };
     // The body of `/v1/sql` may name a database, and its session checks that one. Some other routes open no session.
     if path.starts_with("/v1/") && path != "/v1/sql" {
         if !exists {
-            return Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{database}\" does not exist")).into());
+            return Err(Error::user(
+                SqlState::INVALID_CATALOG_NAME,
+                format!("database \"{database}\" does not exist"),
+            )
+            .into());
         }
         app.frontend.check_login(&user, &database)?;
     }
@@ -70,7 +84,10 @@ fn signed(app: &HttpState, request: &HttpRequest) -> Option<String> {
 
 /// The authenticated user.
 pub(crate) fn user(request: &HttpRequest) -> String {
-    request.extensions().get::<AuthenticatedUser>().map_or_else(|| ROOT.to_owned(), |user| user.0.clone())
+    request
+        .extensions()
+        .get::<AuthenticatedUser>()
+        .map_or_else(|| ROOT.to_owned(), |user| user.0.clone())
 }
 
 /// `Basic <base64 of name:password>`, `Bearer <token>`.
@@ -81,7 +98,9 @@ fn credentials(header: &str) -> Option<LoginCredentials> {
     }
     let text = String::from_utf8(BASE64.decode(encoded.trim()).ok()?).ok()?;
     let (name, password) = text.split_once(':')?;
-    scheme.eq_ignore_ascii_case("basic").then(|| LoginCredentials::Password(name.to_owned(), password.to_owned()))
+    scheme
+        .eq_ignore_ascii_case("basic")
+        .then(|| LoginCredentials::Password(name.to_owned(), password.to_owned()))
 }
 
 #[cfg(test)]
@@ -90,11 +109,14 @@ mod tests {
 
     #[test]
     fn names_and_passwords_of_a_header() {
-        let pair = |name: &str, password: &str| Some(LoginCredentials::Password(name.to_owned(), password.to_owned()));
+        let pair = |name: &str, password: &str| {
+            Some(LoginCredentials::Password(name.to_owned(), password.to_owned()))
+        };
         assert!(credentials("Basic cm9vdDphOmI=") == pair("root", "a:b"));
         assert!(credentials("basic Og==") == pair("", ""));
         assert!(credentials("bearer eddy_x") == Some(LoginCredentials::Token("eddy_x".into())));
-        for wrong in ["", "Basic", "Basic !", "Basic cm9vdA==", "Digest cm9vdDphOmI=", "Basic /w=="] {
+        for wrong in ["", "Basic", "Basic !", "Basic cm9vdA==", "Digest cm9vdDphOmI=", "Basic /w=="]
+        {
             assert!(credentials(wrong).is_none(), "{wrong}");
         }
     }

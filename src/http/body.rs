@@ -22,11 +22,18 @@ use std::collections::{BTreeSet, HashMap};
 const MAX_GROWTH: u64 = 2;
 
 /// Rows from a body of some media type.
-pub(crate) fn decode(kind: &str, body: &[u8], relation: &Relation, defaults: &ColumnDefaults) -> Result<RecordBatch, HttpError> {
+pub(crate) fn decode(
+    kind: &str,
+    body: &[u8],
+    relation: &Relation,
+    defaults: &ColumnDefaults,
+) -> Result<RecordBatch, HttpError> {
     let table = BodyDecoder::new(relation, defaults);
     let text = || {
         if transcode::is_compressed(body) {
-            return Err(HttpError::bad_request("compressed request body requires a Content-Encoding header"));
+            return Err(HttpError::bad_request(
+                "compressed request body requires a Content-Encoding header",
+            ));
         }
         Ok(transcode::to_utf8(body, None, body.len() as u64 * MAX_GROWTH)?)
     };
@@ -35,17 +42,26 @@ pub(crate) fn decode(kind: &str, body: &[u8], relation: &Relation, defaults: &Co
     }
     match kind {
         // curl's default content type is read as JSON too.
-        "" | "application/json" | "application/x-www-form-urlencoded" => Ok(table.json(utf8(&text()?)?)?),
-        "application/x-ndjson" | "application/ndjson" | "application/jsonl" => Ok(table.objects(JsonObjects::Lines(utf8(&text()?)?))?),
+        "" | "application/json" | "application/x-www-form-urlencoded" => {
+            Ok(table.json(utf8(&text()?)?)?)
+        }
+        "application/x-ndjson" | "application/ndjson" | "application/jsonl" => {
+            Ok(table.objects(JsonObjects::Lines(utf8(&text()?)?))?)
+        }
         "text/csv" => Ok(table.csv(utf8(&text()?)?.as_bytes())?),
         "application/vnd.apache.arrow.stream" => {
             let read = crate::arrow_stream::read(body);
-            Ok(table.arrow(&read.map_err(|e| HttpError::bad_request(format!("invalid Arrow stream in request body: {e}")))?)?)
+            Ok(table.arrow(&read.map_err(|e| {
+                HttpError::bad_request(format!("invalid Arrow stream in request body: {e}"))
+            })?)?)
         }
         other => {
             let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("rows cannot be read as \"{other}\""))
                 .with_hint("Use application/json, application/x-ndjson, text/csv or application/vnd.apache.arrow.stream.");
-            Err(HttpError { status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE), ..error.into() })
+            Err(HttpError {
+                status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE),
+                ..error.into()
+            })
         }
     }
 }
@@ -71,15 +87,26 @@ impl<'a> JsonObjects<'a> {
                 })?;
                 scanner.end()
             }
-            JsonObjects::Lines(text) if text.trim_start().starts_with('[') => JsonObjects::Array(text).each(take),
+            JsonObjects::Lines(text) if text.trim_start().starts_with('[') => {
+                JsonObjects::Array(text).each(take)
+            }
             JsonObjects::Lines(text) => text
                 .split(char::from(transcode::newline(text.as_bytes(), None)))
                 .enumerate()
                 .filter(|(_, line)| !line.trim().is_empty())
                 .try_for_each(|(n, line)| {
                     let mut scanner = JsonScanner::new(line);
-                    let no_object = |why: String| Error::user(SqlState::INVALID_TEXT, format!("line {} is no JSON object{why}", n + 1));
-                    match scanner.value(0).and_then(|value| scanner.end().map(|()| value)).map_err(|e| no_object(format!(": {e}")))? {
+                    let no_object = |why: String| {
+                        Error::user(
+                            SqlState::INVALID_TEXT,
+                            format!("line {} is no JSON object{why}", n + 1),
+                        )
+                    };
+                    match scanner
+                        .value(0)
+                        .and_then(|value| scanner.end().map(|()| value))
+                        .map_err(|e| no_object(format!(": {e}")))?
+                    {
                         RawJson::Object(object) => take(object),
                         _ => Err(no_object(String::new())),
                     }
@@ -108,7 +135,13 @@ impl<'a> BodyDecoder<'a> {
     fn new(relation: &'a Relation, defaults: &'a ColumnDefaults) -> Self {
         let visible: Vec<&ColumnDef> = relation.columns.iter().filter(|c| !c.hidden).collect();
         let names: Vec<&str> = visible.iter().map(|c| c.name.as_str()).collect();
-        BodyDecoder { relation, by_name: names.iter().copied().zip(0..).collect(), visible, names, defaults }
+        BodyDecoder {
+            relation,
+            by_name: names.iter().copied().zip(0..).collect(),
+            visible,
+            names,
+            defaults,
+        }
     }
 
     /// The visible column that a field names.
@@ -126,9 +159,18 @@ impl<'a> BodyDecoder<'a> {
         let mut seen = BTreeSet::new();
         let column = |at: usize| match seen.insert(at) {
             true => Ok(self.visible[at].clone()),
-            false => Err(Error::user(SqlState::DUPLICATE_COLUMN, format!("column \"{}\" specified more than once", self.names[at]))),
+            false => Err(Error::user(
+                SqlState::DUPLICATE_COLUMN,
+                format!("column \"{}\" specified more than once", self.names[at]),
+            )),
         };
-        fields.into_iter().map(|field| self.column(field.as_ref())).collect::<Result<Vec<_>>>()?.into_iter().map(column).collect()
+        fields
+            .into_iter()
+            .map(|field| self.column(field.as_ref()))
+            .collect::<Result<Vec<_>>>()?
+            .into_iter()
+            .map(column)
+            .collect()
     }
 
     /// Decodes `{..}`, `[{..}, ..]`, or the response format `{"columns":[..],"rows":[[..], ..]}`.
@@ -137,28 +179,47 @@ impl<'a> BodyDecoder<'a> {
         if scanner.peek() == Some(b'[') {
             return self.objects(JsonObjects::Array(text));
         }
-        let expected = || malformed("expected an object with values, an array of them, or \"columns\" and \"rows\"");
+        let expected = || {
+            malformed(
+                "expected an object with values, an array of them, or \"columns\" and \"rows\"",
+            )
+        };
         let RawJson::Object(object) = scanner.value(0)? else { return Err(expected()) };
-        let [Some(names), Some(rows)] =
-            json::raw_fields(text, ["columns", "rows"])?.map(|value| value.filter(|value| value.starts_with('[')))
+        let [Some(names), Some(rows)] = json::raw_fields(text, ["columns", "rows"])?
+            .map(|value| value.filter(|value| value.starts_with('[')))
         else {
             scanner.end()?;
-            return if object[1..].trim_start() == "}" { Err(expected()) } else { self.objects(JsonObjects::One(object)) };
+            return if object[1..].trim_start() == "}" {
+                Err(expected())
+            } else {
+                self.objects(JsonObjects::One(object))
+            };
         };
-        let names: Vec<Named> = serde_json::from_str(names).map_err(|_| malformed("expected names in \"columns\""))?;
-        let definitions = self.columns(names.into_iter().map(|(Named::Name(name) | Named::Column { name })| name))?;
+        let names: Vec<Named> =
+            serde_json::from_str(names).map_err(|_| malformed("expected names in \"columns\""))?;
+        let definitions = self
+            .columns(names.into_iter().map(|(Named::Name(name) | Named::Column { name })| name))?;
         let mut columns = RowBatchBuilder::new(&definitions, self.defaults);
         each_item(&mut JsonScanner::new(rows), |row, _| {
-            let RawJson::Array(row) = row else { return Err(malformed("expected an array for each row")) };
+            let RawJson::Array(row) = row else {
+                return Err(malformed("expected an array for each row"));
+            };
             let mut values = Vec::with_capacity(definitions.len());
             each_item(&mut JsonScanner::new(row), |value, _| {
                 values.push(value);
                 Ok(())
             })?;
             if values.len() != definitions.len() {
-                return Err(malformed(format!("row {} has {} values for {} columns", columns.rows() + 1, values.len(), definitions.len())));
+                return Err(malformed(format!(
+                    "row {} has {} values for {} columns",
+                    columns.rows() + 1,
+                    values.len(),
+                    definitions.len()
+                )));
             }
-            append(&mut columns, |row| values.into_iter().enumerate().try_for_each(|(at, value)| set(row, at, value)))
+            append(&mut columns, |row| {
+                values.into_iter().enumerate().try_for_each(|(at, value)| set(row, at, value))
+            })
         })?;
         columns.finish()
     }
@@ -185,7 +246,9 @@ impl<'a> BodyDecoder<'a> {
                 JsonScanner::new(object).each_field(record_error, |key, value, _| {
                     let column = self.column(&key).map_err(record_error)?;
                     // The exact name wins over one in another case.
-                    places[column].filter(|at| self.names[column] == key || !row.has(*at)).map_or(Ok(()), |at| set(row, at, value))
+                    places[column]
+                        .filter(|at| self.names[column] == key || !row.has(*at))
+                        .map_or(Ok(()), |at| set(row, at, value))
                 })
             })
         })?;
@@ -193,7 +256,8 @@ impl<'a> BodyDecoder<'a> {
     }
 
     fn csv(&self, text: &[u8]) -> Result<RecordBatch> {
-        let names: Vec<Option<String>> = self.names.iter().map(|name| Some((*name).to_owned())).collect();
+        let names: Vec<Option<String>> =
+            self.names.iter().map(|name| Some((*name).to_owned())).collect();
         let (mut decoder, mut rest) = match CsvOptions::default().open(text, true, &names) {
             CsvStart::Found { decoder, bytes, .. } => (decoder, &text[bytes..]),
             CsvStart::Bad(error, ..) => {
@@ -203,13 +267,20 @@ impl<'a> BodyDecoder<'a> {
                 })?;
                 return Err(error);
             }
-            CsvStart::Incomplete => return Err(Error::internal("the header of a whole body does not end")),
+            CsvStart::Incomplete => {
+                return Err(Error::internal("the header of a whole body does not end"));
+            }
         };
         // Spreadsheets add columns without a name.
-        let mut columns = RowBatchBuilder::new(&self.columns(decoder.header().iter().filter(|name| !name.is_empty()))?, self.defaults);
+        let mut columns = RowBatchBuilder::new(
+            &self.columns(decoder.header().iter().filter(|name| !name.is_empty()))?,
+            self.defaults,
+        );
         decoder.bind(columns.names());
         while !rest.is_empty() {
-            let bad = |why: &str| Error::user(SqlState::BAD_COPY_FORMAT, format!("row {}: {why}", columns.rows() + 1));
+            let bad = |why: &str| {
+                Error::user(SqlState::BAD_COPY_FORMAT, format!("row {}: {why}", columns.rows() + 1))
+            };
             let len = match decoder.split(rest, true) {
                 CsvSplit::Record { len, .. } => len,
                 CsvSplit::Malformed { why, .. } => return Err(bad(why)),
@@ -224,25 +295,37 @@ impl<'a> BodyDecoder<'a> {
     }
 
     fn arrow(&self, batch: &RecordBatch) -> Result<RecordBatch> {
-        let definitions = self.columns(batch.schema_ref().fields().iter().map(|field| field.name()))?;
+        let definitions =
+            self.columns(batch.schema_ref().fields().iter().map(|field| field.name()))?;
         // Our own responses use the column's exact type.
         let is_own = |field: &Field| {
-            self.column(field.name()).is_ok_and(|at| self.visible[at].data_type == *field.data_type() && !is_extended(field.data_type()))
+            self.column(field.name()).is_ok_and(|at| {
+                self.visible[at].data_type == *field.data_type() && !is_extended(field.data_type())
+            })
         };
-        let origin = |field: &Field| if is_own(field) { ArrayOrigin::Own } else { ArrayOrigin::Foreign };
-        let (rows, rejected) = BatchConverter::new(&definitions, self.defaults).convert(batch.schema_ref(), batch, origin)?;
+        let origin =
+            |field: &Field| if is_own(field) { ArrayOrigin::Own } else { ArrayOrigin::Foreign };
+        let (rows, rejected) = BatchConverter::new(&definitions, self.defaults).convert(
+            batch.schema_ref(),
+            batch,
+            origin,
+        )?;
         rejected.into_iter().next().map_or(Ok(rows), |(at, problem)| Err(in_row(at, problem)))
     }
 }
 
-fn append(columns: &mut RowBatchBuilder, fill: impl FnOnce(&mut RowBuilder<'_>) -> Result<(), RecordError>) -> Result<()> {
+fn append(
+    columns: &mut RowBatchBuilder,
+    fill: impl FnOnce(&mut RowBuilder<'_>) -> Result<(), RecordError>,
+) -> Result<()> {
     columns.append(fill).map_err(|problem| in_row(columns.rows(), problem))
 }
 
 /// The message of a problem with a column starts with that column.
 fn in_row(row: usize, (error, column): RecordError) -> Error {
     let place = format!("row {}{}", row + 1, if column.is_some() { "," } else { ":" });
-    let mut placed = Error::new(error.kind(), error.sqlstate(), format!("{place} {}", error.message()));
+    let mut placed =
+        Error::new(error.kind(), error.sqlstate(), format!("{place} {}", error.message()));
     placed = error.detail().into_iter().fold(placed, Error::with_detail);
     error.hint().into_iter().fold(placed, Error::with_hint)
 }
@@ -250,19 +333,25 @@ fn in_row(row: usize, (error, column): RecordError) -> Error {
 /// Clients send documents as text, and text as documents: a text column takes the JSON of an array or object, and a JSONB column a string that holds one.
 fn set(row: &mut RowBuilder<'_>, at: usize, value: RawJson<'_>) -> Result<(), RecordError> {
     let column = row.column(at);
-    let datum = match (Datum::of_json(value).map_err(|error| column.problem(error))?, column.data_type()) {
-        (Datum::Json(text), DataType::Utf8) => Datum::text(text),
-        (Datum::Quoted(text), of) if is_json(of) && matches!(Datum::parse_json(&text), Ok(Datum::Json(_))) => {
-            Datum::Document(text.into_owned().into_bytes().into())
-        }
-        (datum, _) => datum,
-    };
+    let datum =
+        match (Datum::of_json(value).map_err(|error| column.problem(error))?, column.data_type()) {
+            (Datum::Json(text), DataType::Utf8) => Datum::text(text),
+            (Datum::Quoted(text), of)
+                if is_json(of) && matches!(Datum::parse_json(&text), Ok(Datum::Json(_))) =>
+            {
+                Datum::Document(text.into_owned().into_bytes().into())
+            }
+            (datum, _) => datum,
+        };
     row.set(at, &datum)
 }
 
 /// The error for an undefined column (42703).
 pub(crate) fn undefined(relation: &Relation, name: &str) -> Error {
-    Error::user(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" of relation \"{}\" does not exist", relation.name))
+    Error::user(
+        SqlState::UNDEFINED_COLUMN,
+        format!("column \"{name}\" of relation \"{}\" does not exist", relation.name),
+    )
 }
 
 fn malformed(message: impl Into<String>) -> Error {
@@ -284,7 +373,11 @@ mod tests {
             schema_name: "public".into(),
             name: "t".into(),
             kind: RelationKind::Table,
-            columns: vec![hidden, ColumnDef::new("id", DataType::Int64), ColumnDef::new("name", DataType::Utf8)],
+            columns: vec![
+                hidden,
+                ColumnDef::new("id", DataType::Int64),
+                ColumnDef::new("name", DataType::Utf8),
+            ],
             key: vec![0],
             append_only: false,
             spec: None,
@@ -326,7 +419,12 @@ mod tests {
     fn bad_rows_are_named() {
         for (kind, body, code, part) in [
             ("application/json", "{}", "22023", "rows"),
-            ("application/json", r#"{"columns":["id"],"rows":[[1,2]]}"#, "22023", "row 1 has 2 values"),
+            (
+                "application/json",
+                r#"{"columns":["id"],"rows":[[1,2]]}"#,
+                "22023",
+                "row 1 has 2 values",
+            ),
             ("text/csv", "nope\n1\n", "42703", "\"nope\""),
             ("text/csv", "id,ID\n1,2\n", "42701", "\"id\""),
             ("application/json", r#"{"columns":["nope"],"rows":[[1]]}"#, "42703", "\"nope\""),
@@ -340,7 +438,8 @@ mod tests {
             ("application/vnd.apache.arrow.stream", "garbage", "22023", "Arrow"),
             ("image/png", "", "22023", "image/png"),
         ] {
-            let failure = decode(kind, body.as_bytes(), &table(), &ColumnDefaults::new()).unwrap_err();
+            let failure =
+                decode(kind, body.as_bytes(), &table(), &ColumnDefaults::new()).unwrap_err();
             assert_eq!(failure.error.sqlstate().0, code, "{body}: {failure}");
             assert!(failure.to_string().contains(part), "{body}: {failure}");
         }

@@ -8,7 +8,9 @@ use crate::failure::HttpError;
 use crate::format::{epoch_members, with_epoch_strings};
 use crate::query;
 use crate::rows::find;
-use actix_web::http::header::{ACCEPT, CACHE_CONTROL, ContentEncoding, HeaderName, HeaderValue, SEC_WEBSOCKET_VERSION, UPGRADE};
+use actix_web::http::header::{
+    ACCEPT, CACHE_CONTROL, ContentEncoding, HeaderName, HeaderValue, SEC_WEBSOCKET_VERSION, UPGRADE,
+};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, ResponseError, web};
 use arrow::array::RecordBatch;
@@ -50,14 +52,23 @@ pub(crate) async fn get(
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
     open(&request, &path, payload, &app).await.or_else(|failure| {
-        let is_transient = matches!(failure.status_code(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
-        if is_transient && is_event_source(&request) { Ok(ended_stream(&request, &failure)) } else { Err(failure) }
+        let is_transient = matches!(
+            failure.status_code(),
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
+        );
+        if is_transient && is_event_source(&request) {
+            Ok(ended_stream(&request, &failure))
+        } else {
+            Err(failure)
+        }
     })
 }
 
 /// Whether a request has the headers of a browser's `EventSource`, or of a client that resumes like one.
 fn is_event_source(request: &HttpRequest) -> bool {
-    let has = |name: HeaderName, value: &str| request.headers().get(name).is_some_and(|given| given == value);
+    let has = |name: HeaderName, value: &str| {
+        request.headers().get(name).is_some_and(|given| given == value)
+    };
     request.method() == Method::GET
         && has(ACCEPT, EVENT_STREAM)
         && (has(CACHE_CONTROL, "no-cache") || request.headers().contains_key(LAST_EVENT_ID))
@@ -82,19 +93,33 @@ fn stream_response() -> HttpResponseBuilder {
     response
 }
 
-async fn open(request: &HttpRequest, name: &str, payload: web::Payload, app: &HttpState) -> Result<HttpResponse, HttpError> {
+async fn open(
+    request: &HttpRequest,
+    name: &str,
+    payload: web::Payload,
+    app: &HttpState,
+) -> Result<HttpResponse, HttpError> {
     let mut pairs = query::pairs(&crate::database::other_parameters(request))?;
     let asked = query::take(&mut pairs, "from")?;
     let last = query::take(&mut pairs, "last_event_id")?;
     query::take(&mut pairs, "ticket")?;
     query::none_left(&pairs)?;
-    let last = request.headers().get(LAST_EVENT_ID).and_then(|v| v.to_str().ok()).map(str::to_owned).or(last).filter(|id| !id.is_empty());
+    let last = request
+        .headers()
+        .get(LAST_EVENT_ID)
+        .and_then(|v| v.to_str().ok())
+        .map(str::to_owned)
+        .or(last)
+        .filter(|id| !id.is_empty());
     let relation = find(&app.catalog(request), name)?;
     let slot = app.admit().await?;
     let session = app.session(request, None, vec![])?;
     let (mut from, mut begins_again) = (from(asked.as_deref())?, false);
     if let Some(id) = &last {
-        from = FeedFrom::After(epoch(id).ok_or_else(|| HttpError::bad_request(format!("\"{id}\" is not a valid event ID")))?);
+        from =
+            FeedFrom::After(epoch(id).ok_or_else(|| {
+                HttpError::bad_request(format!("\"{id}\" is not a valid event ID"))
+            })?);
         begins_again = true;
     }
     let feed = app
@@ -102,7 +127,9 @@ async fn open(request: &HttpRequest, name: &str, payload: web::Payload, app: &Ht
             let _slot = slot;
             match session.follow(&relation, from).await {
                 // The client's only remedy is a new snapshot, so send one.
-                Err(e) if begins_again && is_unknown_position(&e) => Ok((session.follow(&relation, FeedFrom::Snapshot).await?, true)),
+                Err(e) if begins_again && is_unknown_position(&e) => {
+                    Ok((session.follow(&relation, FeedFrom::Snapshot).await?, true))
+                }
                 feed => Ok((feed?, from == FeedFrom::Snapshot)),
             }
         })
@@ -110,29 +137,40 @@ async fn open(request: &HttpRequest, name: &str, payload: web::Payload, app: &Ht
     let (sender, receiver) = mpsc::channel(EVENT_QUEUE_LEN);
     let task = AbortOnDrop(spawn::task("http changes", events(feed.0, feed.1, sender)));
     // Other upgrades, such as h2c, may be ignored.
-    if request.headers().get_all(UPGRADE).any(|to| to.to_str().is_ok_and(|to| to.to_lowercase().contains("websocket"))) {
+    if request
+        .headers()
+        .get_all(UPGRADE)
+        .any(|to| to.to_str().is_ok_and(|to| to.to_lowercase().contains("websocket")))
+    {
         return socket(request, payload, receiver, task);
     }
     if let Some(accept) = request.headers().get(ACCEPT).and_then(|v| v.to_str().ok())
         && ![EVENT_STREAM, "text/*", "*/*"].iter().any(|known| accept.contains(known))
     {
-        let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("changes are not offered as \"{accept}\""));
+        let error = Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("changes are not offered as \"{accept}\""),
+        );
         let failure = HttpError { status: Some(StatusCode::NOT_ACCEPTABLE), ..error.into() };
         return Err(failure.with_hint("Use text/event-stream, or a WebSocket."));
     }
-    Ok(stream_response().streaming(futures::stream::unfold((receiver, task), |(mut receiver, task)| async move {
-        receiver.recv().await.map(|event| (Ok::<_, Error>(event), (receiver, task)))
-    })))
+    Ok(stream_response().streaming(futures::stream::unfold(
+        (receiver, task),
+        |(mut receiver, task)| async move {
+            receiver.recv().await.map(|event| (Ok::<_, Error>(event), (receiver, task)))
+        },
+    )))
 }
 
 fn from(asked: Option<&str>) -> Result<FeedFrom, HttpError> {
     Ok(match asked {
         None | Some("snapshot") => FeedFrom::Snapshot,
         Some("now") => FeedFrom::Now,
-        Some(text) => FeedFrom::After(
-            epoch(text)
-                .ok_or_else(|| HttpError::bad_request(format!("parameter \"from\" must be snapshot, now or an epoch: \"{text}\"")))?,
-        ),
+        Some(text) => FeedFrom::After(epoch(text).ok_or_else(|| {
+            HttpError::bad_request(format!(
+                "parameter \"from\" must be snapshot, now or an epoch: \"{text}\""
+            ))
+        })?),
     })
 }
 
@@ -155,13 +193,20 @@ impl Drop for AbortOnDrop {
 
 /// Sends events until the client leaves, or does not read.
 async fn events(mut feed: ChangeFeed, from_rows: bool, client: mpsc::Sender<Bytes>) {
-    let send = async |event: Bytes| clock::timeout(SEND_TIMEOUT, client.send(event)).await.is_some_and(|sent| sent.is_ok());
-    if from_rows && !send(event("reset", None, json!({ "columns": json_rows::columns(feed.schema()) }))).await {
+    let send = async |event: Bytes| {
+        clock::timeout(SEND_TIMEOUT, client.send(event)).await.is_some_and(|sent| sent.is_ok())
+    };
+    if from_rows
+        && !send(event("reset", None, json!({ "columns": json_rows::columns(feed.schema()) })))
+            .await
+    {
         return;
     }
     let (mut told, mut checked) = (clock::now(), clock::now());
     let progress = |feed: &ChangeFeed| {
-        let mut fields = with_epoch_strings(json!({ "epoch": feed.position().0, "definition": feed.definition() }));
+        let mut fields = with_epoch_strings(
+            json!({ "epoch": feed.position().0, "definition": feed.definition() }),
+        );
         feed.warning().into_iter().for_each(|warning| fields["warning"] = warning.into());
         event("progress", Some(feed.position()), fields)
     };
@@ -185,10 +230,16 @@ async fn events(mut feed: ChangeFeed, from_rows: bool, client: mpsc::Sender<Byte
             }
             None | Some(Ok(FeedEvent::SnapshotEnd)) => progress(&feed),
             Some(Ok(FeedEvent::Progress)) => continue,
-            Some(Ok(FeedEvent::Changes(part))) => Bytes::from_owner(part.text.get_or_init(|| changed(&part)).clone()),
+            Some(Ok(FeedEvent::Changes(part))) => {
+                Bytes::from_owner(part.text.get_or_init(|| changed(&part)).clone())
+            }
             Some(Ok(FeedEvent::Rows(batch))) => {
                 for start in (0..batch.num_rows()).step_by(ROWS_PER_EVENT) {
-                    if !send(rows(&batch.slice(start, ROWS_PER_EVENT.min(batch.num_rows() - start)))).await {
+                    if !send(rows(
+                        &batch.slice(start, ROWS_PER_EVENT.min(batch.num_rows() - start)),
+                    ))
+                    .await
+                    {
                         return;
                     }
                 }
@@ -241,8 +292,11 @@ fn rows(batch: &RecordBatch) -> Bytes {
 /// `{"event":"changes","epoch":..,"time":..,"changes":[{"op":"insert","row":{..}},{"op":"update","old":{..},"row":{..}},{"op":"delete","row":{..}}]}`
 fn changed(part: &ChangeBatch) -> Arc<[u8]> {
     let mut text = head("changes", part.is_last.then_some(part.epoch));
-    let time = timestamp_ms_to_datetime(part.epoch.millis() as i64).map_or_else(String::new, |t| t.format("%FT%T%.3fZ").to_string());
-    text.extend_from_slice(format!("{},\"time\":\"{time}\",\"changes\":[", epoch_members(part.epoch)).as_bytes());
+    let time = timestamp_ms_to_datetime(part.epoch.millis() as i64)
+        .map_or_else(String::new, |t| t.format("%FT%T%.3fZ").to_string());
+    text.extend_from_slice(
+        format!("{},\"time\":\"{time}\",\"changes\":[", epoch_members(part.epoch)).as_bytes(),
+    );
     let writer = JsonRows::new(&part.rows);
     for (row, kind) in part.kinds.iter().enumerate() {
         if row > 0 && *kind != change::AFTER {
@@ -271,13 +325,14 @@ fn socket(
     task: AbortOnDrop,
 ) -> Result<HttpResponse, HttpError> {
     if request.headers().get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version != "13") {
-        let mut refusal = HttpError::bad_request("only version 13 of WebSockets is spoken").error_response();
+        let mut refusal =
+            HttpError::bad_request("only version 13 of WebSockets is spoken").error_response();
         *refusal.status_mut() = StatusCode::UPGRADE_REQUIRED;
         refusal.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         return Ok(refusal);
     }
-    let (response, mut session, mut said) =
-        actix_ws::handle(request, payload).map_err(|e| HttpError::bad_request(format!("invalid WebSocket handshake: {e}")))?;
+    let (response, mut session, mut said) = actix_ws::handle(request, payload)
+        .map_err(|e| HttpError::bad_request(format!("invalid WebSocket handshake: {e}")))?;
     actix_web::rt::spawn(async move {
         let _task = task;
         loop {
@@ -303,7 +358,8 @@ fn socket(
 }
 
 fn message(event: &[u8]) -> Option<String> {
-    let start = event.windows(DATA_PREFIX.len()).position(|w| w == DATA_PREFIX)? + DATA_PREFIX.len();
+    let start =
+        event.windows(DATA_PREFIX.len()).position(|w| w == DATA_PREFIX)? + DATA_PREFIX.len();
     String::from_utf8(event[start..].trim_ascii_end().to_vec()).ok()
 }
 
@@ -314,7 +370,11 @@ mod tests {
 
     fn batch(ids: Vec<i32>) -> RecordBatch {
         let names = StringArray::from_iter_values(ids.iter().map(|i| format!("n\n{i}")));
-        RecordBatch::try_from_iter([("id", Arc::new(Int32Array::from(ids)) as _), ("name", Arc::new(names) as _)]).unwrap()
+        RecordBatch::try_from_iter([
+            ("id", Arc::new(Int32Array::from(ids)) as _),
+            ("name", Arc::new(names) as _),
+        ])
+        .unwrap()
     }
 
     #[test]
@@ -333,11 +393,14 @@ mod tests {
         let text = String::from_utf8(changed(&part).to_vec()).unwrap();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 4, "{text}");
-        assert_eq!((lines[0], lines[1], lines[3]), (format!("id: {epoch}").as_str(), "event: changes", ""));
-        let json: serde_json::Value = serde_json::from_str(&message(text.as_bytes()).unwrap()).unwrap();
+        assert_eq!(
+            (lines[0], lines[1], lines[3]),
+            (format!("id: {epoch}").as_str(), "event: changes", "")
+        );
+        let json: serde_json::Value =
+            serde_json::from_str(&message(text.as_bytes()).unwrap()).unwrap();
         let row = |id: i32| json!({ "id": id, "name": format!("n\n{id}") });
-        let changes =
-            json!([{"op": "insert", "row": row(1)}, {"op": "update", "old": row(2), "row": row(3)}, {"op": "delete", "row": row(4)}]);
+        let changes = json!([{"op": "insert", "row": row(1)}, {"op": "update", "old": row(2), "row": row(3)}, {"op": "delete", "row": row(4)}]);
         assert_eq!(
             json,
             json!({"event": "changes", "epoch": epoch.0, "epoch_str": epoch.to_string(), "time": "2025-12-17T19:33:20.123Z", "changes": changes})

@@ -51,8 +51,10 @@ pub(crate) async fn library(path: web::Path<String>) -> Result<HttpResponse, Htt
 }
 
 fn file(name: &str) -> Result<HttpResponse, HttpError> {
-    let (_, text) =
-        FILES.iter().find(|(known, _)| *known == name).ok_or_else(|| HttpError::not_found(format!("the console has no {name}")))?;
+    let (_, text) = FILES
+        .iter()
+        .find(|(known, _)| *known == name)
+        .ok_or_else(|| HttpError::not_found(format!("the console has no {name}")))?;
     let kind = match name.rsplit('.').next() {
         Some("js") => "text/javascript; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
@@ -60,9 +62,10 @@ fn file(name: &str) -> Result<HttpResponse, HttpError> {
         _ => "text/html; charset=utf-8",
     };
     let mut response = HttpResponse::Ok();
-    response
-        .content_type(kind)
-        .insert_header(("content-security-policy", "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'"));
+    response.content_type(kind).insert_header((
+        "content-security-policy",
+        "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'",
+    ));
     // File names are not versioned, so browsers must revalidate.
     Ok(response.insert_header(("cache-control", "no-cache")).body(*text))
 }

@@ -16,7 +16,10 @@ pub(crate) struct RelationEtag {
 impl RelationEtag {
     pub(crate) fn of(app: &HttpState, request: &HttpRequest, relation: &Relation) -> Self {
         let is_past = request.query_string().split('&').any(|pair| pair.starts_with("as_of="));
-        RelationEtag { catalog: app.frontend.catalog().version, is_kept: relation.table.is_some() && !is_past }
+        RelationEtag {
+            catalog: app.frontend.catalog().version,
+            is_kept: relation.table.is_some() && !is_past,
+        }
     }
 
     fn tag(&self, epoch: Epoch) -> String {
@@ -29,7 +32,9 @@ impl RelationEtag {
         // Weak: the same rows may be compressed or not.
         if let Ok(tag) = HeaderValue::from_str(&format!("W/{}", self.tag(epoch))) {
             response.headers_mut().insert(ETAG, tag);
-            response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
+            response
+                .headers_mut()
+                .insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
             // The tag does not identify the format.
             response.headers_mut().append(VARY, HeaderValue::from_static("Accept"));
         }
@@ -42,7 +47,12 @@ impl RelationEtag {
         request: &HttpRequest,
         relation: &Relation,
     ) -> Result<Option<HttpResponse>, HttpError> {
-        let Some(known) = request.headers().get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()).filter(|_| self.is_kept).map(str::to_owned)
+        let Some(known) = request
+            .headers()
+            .get(IF_NONE_MATCH)
+            .and_then(|v| v.to_str().ok())
+            .filter(|_| self.is_kept)
+            .map(str::to_owned)
         else {
             return Ok(None);
         };
@@ -74,9 +84,14 @@ mod tests {
 
     #[test]
     fn tags_are_compared_weakly() {
-        for (known, is_known) in
-            [("\"1-2\"", true), ("W/\"1-2\"", true), ("\"0-2\", W/\"1-2\"", true), ("*", true), ("\"1-3\"", false), ("", false)]
-        {
+        for (known, is_known) in [
+            ("\"1-2\"", true),
+            ("W/\"1-2\"", true),
+            ("\"0-2\", W/\"1-2\"", true),
+            ("*", true),
+            ("\"1-3\"", false),
+            ("", false),
+        ] {
             assert_eq!(matches_etag(known, "\"1-2\""), is_known, "{known}");
         }
     }

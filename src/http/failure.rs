@@ -28,7 +28,10 @@ impl HttpError {
     }
 
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
-        HttpError { status: Some(StatusCode::NOT_FOUND), ..Error::user(SqlState::UNDEFINED_OBJECT, message).into() }
+        HttpError {
+            status: Some(StatusCode::NOT_FOUND),
+            ..Error::user(SqlState::UNDEFINED_OBJECT, message).into()
+        }
     }
 
     pub(crate) fn with_hint(mut self, hint: &str) -> Self {
@@ -42,7 +45,11 @@ impl HttpError {
         let fields = error.as_object_mut().expect("the macro made an object");
         // The response may be logged.
         let statement = self.statement.as_deref().map(without_secrets);
-        for (name, text) in [("detail", self.error.detail()), ("hint", self.error.hint()), ("statement", statement.as_deref())] {
+        for (name, text) in [
+            ("detail", self.error.detail()),
+            ("hint", self.error.hint()),
+            ("statement", statement.as_deref()),
+        ] {
             if let Some(text) = text {
                 fields.insert(name.into(), text.into());
             }
@@ -78,7 +85,8 @@ impl ResponseError for HttpError {
         }
         let mut response = HttpResponse::build(status);
         if status == StatusCode::UNAUTHORIZED {
-            response.insert_header((WWW_AUTHENTICATE, "Basic realm=\"eddyline\", charset=\"UTF-8\""));
+            response
+                .insert_header((WWW_AUTHENTICATE, "Basic realm=\"eddyline\", charset=\"UTF-8\""));
         }
         // RFC 9457 problem details that embed the SQL error.
         let mut body = self.to_json();
@@ -91,20 +99,25 @@ impl ResponseError for HttpError {
 
 fn status(error: &Error) -> StatusCode {
     match error.sqlstate() {
-        SqlState::UNDEFINED_TABLE | SqlState::INVALID_CATALOG_NAME | SqlState::INVALID_SCHEMA_NAME => StatusCode::NOT_FOUND,
+        SqlState::UNDEFINED_TABLE
+        | SqlState::INVALID_CATALOG_NAME
+        | SqlState::INVALID_SCHEMA_NAME => StatusCode::NOT_FOUND,
         SqlState::DUPLICATE_TABLE
         | SqlState::DUPLICATE_OBJECT
         | SqlState::DUPLICATE_SCHEMA
         | SqlState::DEPENDENT_OBJECTS
         | SqlState::UNIQUE_VIOLATION
         | SqlState::SERIALIZATION_FAILURE => StatusCode::CONFLICT,
-        SqlState::INSUFFICIENT_PRIVILEGE if error.kind() == ErrorKind::User => StatusCode::FORBIDDEN,
+        SqlState::INSUFFICIENT_PRIVILEGE if error.kind() == ErrorKind::User => {
+            StatusCode::FORBIDDEN
+        }
         SqlState::FEATURE_NOT_SUPPORTED => StatusCode::UNPROCESSABLE_ENTITY,
         SqlState::LIMIT_EXCEEDED => StatusCode::PAYLOAD_TOO_LARGE,
         SqlState::QUERY_CANCELED => StatusCode::GATEWAY_TIMEOUT,
-        SqlState::TOO_MANY_CONNECTIONS | SqlState::CANNOT_CONNECT_NOW | SqlState::ADMIN_SHUTDOWN | SqlState::OUT_OF_MEMORY => {
-            StatusCode::SERVICE_UNAVAILABLE
-        }
+        SqlState::TOO_MANY_CONNECTIONS
+        | SqlState::CANNOT_CONNECT_NOW
+        | SqlState::ADMIN_SHUTDOWN
+        | SqlState::OUT_OF_MEMORY => StatusCode::SERVICE_UNAVAILABLE,
         // The requested history has expired.
         SqlState("72000") => StatusCode::GONE,
         SqlState("58P01") if error.kind() == ErrorKind::User => StatusCode::NOT_FOUND,
@@ -125,7 +138,9 @@ mod tests {
 
     #[test]
     fn bodies_hold_what_the_wire_would_say() {
-        let error = Error::user(SqlState::UNDEFINED_TABLE, "relation \"t\" does not exist").with_hint("Create it.").with_position(15);
+        let error = Error::user(SqlState::UNDEFINED_TABLE, "relation \"t\" does not exist")
+            .with_hint("Create it.")
+            .with_position(15);
         let failure = HttpError::of(error, "SELECT * FROM t");
         assert_eq!(failure.status_code(), StatusCode::NOT_FOUND);
         let wanted = json!({"error": {"code": "42P01", "message": "relation \"t\" does not exist", "hint": "Create it.",

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use eddyline_env::spawn;
 use eddyline_formats::csv::CsvWriter;
 use eddyline_formats::json_rows::{self, JsonRows};
-use eddyline_session::{ClientMemoryAccount, MemoryCharge, Notice, NoticeSeverity, Session, StatementOutcome};
+use eddyline_session::{
+    ClientMemoryAccount, MemoryCharge, Notice, NoticeSeverity, Session, StatementOutcome,
+};
 use eddyline_types::{Epoch, Error, SqlState};
 use futures::StreamExt;
 use serde::Deserialize;
@@ -39,14 +41,21 @@ impl ResponseFormat {
     }
 
     fn parse(accept: &str) -> Result<Self, HttpError> {
-        let weight =
-            |part: &str| part.split(';').find_map(|parameter| parameter.trim().strip_prefix("q=")?.parse::<f32>().ok()).unwrap_or(1.0);
+        let weight = |part: &str| {
+            part.split(';')
+                .find_map(|parameter| parameter.trim().strip_prefix("q=")?.parse::<f32>().ok())
+                .unwrap_or(1.0)
+        };
         let mut parts: Vec<&str> = accept.split(',').filter(|part| weight(part) > 0.0).collect();
         parts.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
         for part in parts {
             match part.split(';').next().unwrap_or_default().trim().to_ascii_lowercase().as_str() {
-                "" | "*/*" | "application/*" | "application/json" | "text/html" => return Ok(ResponseFormat::Json),
-                "application/x-ndjson" | "application/ndjson" | "application/jsonl" => return Ok(ResponseFormat::Ndjson),
+                "" | "*/*" | "application/*" | "application/json" | "text/html" => {
+                    return Ok(ResponseFormat::Json);
+                }
+                "application/x-ndjson" | "application/ndjson" | "application/jsonl" => {
+                    return Ok(ResponseFormat::Ndjson);
+                }
                 "text/csv" | "text/*" => return csv_options(part).map(ResponseFormat::Csv),
                 "application/vnd.apache.arrow.stream" => return Ok(ResponseFormat::Arrow),
                 _ => {}
@@ -70,12 +79,15 @@ impl ResponseFormat {
 /// What the parameters of `text/csv` ask for.
 fn csv_options(media_type: &str) -> Result<CsvWriter, HttpError> {
     let mut parameters = media_type.split(';').filter_map(|parameter| parameter.split_once('='));
-    let value =
-        parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("escape_formulas")).map(|(_, value)| value.trim().trim_matches('"'));
+    let value = parameters
+        .find(|(name, _)| name.trim().eq_ignore_ascii_case("escape_formulas"))
+        .map(|(_, value)| value.trim().trim_matches('"'));
     match value {
         None | Some("false") => Ok(CsvWriter::default()),
         Some("true") => Ok(CsvWriter { escapes_formulas: true, ..CsvWriter::default() }),
-        Some(other) => Err(HttpError::bad_request(format!("escape_formulas is true or false, not \"{other}\""))),
+        Some(other) => Err(HttpError::bad_request(format!(
+            "escape_formulas is true or false, not \"{other}\""
+        ))),
     }
 }
 
@@ -144,14 +156,19 @@ pub(crate) async fn result_json(
         // Two copies exist at the end.
         answer.held.resize((2 * size).max(answer.held.bytes()))?;
         if size > max_bytes {
-            let error = Error::user(SqlState::LIMIT_EXCEEDED, format!("the result is larger than {max_bytes} bytes of JSON"));
+            let error = Error::user(
+                SqlState::LIMIT_EXCEEDED,
+                format!("the result is larger than {max_bytes} bytes of JSON"),
+            );
             return Err(error.with_hint("Use LIMIT, or ask for application/x-ndjson, text/csv or Arrow, which are streamed.").into());
         }
     }
     let out = &mut answer.json;
     out.extend_from_slice(format!("{{\"tag\":{}", json!(tag.text(sent))).as_bytes());
     if let Some(schema) = &schema {
-        out.extend_from_slice(format!(",\"columns\":{},\"rows\":[", json_rows::columns(schema)).as_bytes());
+        out.extend_from_slice(
+            format!(",\"columns\":{},\"rows\":[", json_rows::columns(schema)).as_bytes(),
+        );
         out.extend_from_slice(&body);
         out.push(b']');
     } else if tag.count(sent) > 0 {
@@ -173,8 +190,11 @@ pub(crate) fn epoch_members(epoch: Epoch) -> String {
 /// Gives each epoch of an object a twin that is a string.
 pub(crate) fn with_epoch_strings(mut object: serde_json::Value) -> serde_json::Value {
     if let Some(members) = object.as_object_mut() {
-        let epochs = members.iter().filter(|(name, value)| name.ends_with("epoch") && value.is_number());
-        let twins = Vec::from_iter(epochs.map(|(name, value)| (format!("{name}_str"), value.to_string().into())));
+        let epochs =
+            members.iter().filter(|(name, value)| name.ends_with("epoch") && value.is_number());
+        let twins = Vec::from_iter(
+            epochs.map(|(name, value)| (format!("{name}_str"), value.to_string().into())),
+        );
         members.extend(twins);
     }
     object
@@ -185,14 +205,22 @@ pub(crate) fn notices_member(notices: &[Notice]) -> String {
     if notices.is_empty() {
         return String::new();
     }
-    let notices: serde_json::Value = notices.iter().map(|n| json!({"code": n.sqlstate, "message": n.message})).collect();
+    let notices: serde_json::Value =
+        notices.iter().map(|n| json!({"code": n.sqlstate, "message": n.message})).collect();
     format!(",\"notices\":{notices}")
 }
 
 /// A message as a header's value. Names of relations may hold any character, so all but printable ASCII is percent-encoded.
 fn header_text(message: &str) -> String {
     let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) && byte != b'%';
-    message.bytes().map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+    message
+        .bytes()
+        .map(
+            |byte| {
+                if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+            },
+        )
+        .collect()
 }
 
 /// Starts a streamed response. The first batch is awaited here, so that an early error sets the status. A later error adds a final
@@ -216,7 +244,9 @@ pub(crate) async fn stream(
         if let Err(e) = send_rows(format, schema, first, rows, &sender).await {
             tracing::debug!(error = %e, "streamed response ended early");
             let last = match format {
-                ResponseFormat::Ndjson => Ok(Bytes::from(format!("{}\n", HttpError::from(e).to_json()))),
+                ResponseFormat::Ndjson => {
+                    Ok(Bytes::from(format!("{}\n", HttpError::from(e).to_json())))
+                }
                 _ => Err(e),
             };
             let _ = sender.send(last).await;
@@ -246,9 +276,10 @@ impl StreamedResponse {
             response.append_header(("x-warning", header_text(&warning.message)));
         }
         let guard = AbortOnDrop(task);
-        response.streaming(futures::stream::unfold((parts, guard), |(mut parts, guard)| async move {
-            parts.recv().await.map(|part| (part, (parts, guard)))
-        }))
+        response
+            .streaming(futures::stream::unfold((parts, guard), |(mut parts, guard)| async move {
+                parts.recv().await.map(|part| (part, (parts, guard)))
+            }))
     }
 }
 
@@ -346,7 +377,10 @@ mod tests {
         for (accept, format) in [
             ("*/*", ResponseFormat::Json),
             ("image/png, text/csv;q=0.5", ResponseFormat::Csv(CsvWriter::default())),
-            ("text/csv; escape_formulas=true", ResponseFormat::Csv(CsvWriter { escapes_formulas: true, ..CsvWriter::default() })),
+            (
+                "text/csv; escape_formulas=true",
+                ResponseFormat::Csv(CsvWriter { escapes_formulas: true, ..CsvWriter::default() }),
+            ),
             ("application/x-ndjson", ResponseFormat::Ndjson),
             ("text/csv;q=0, application/json", ResponseFormat::Json),
             ("text/csv;q=0.1, application/x-ndjson", ResponseFormat::Ndjson),
@@ -368,7 +402,8 @@ mod tests {
         }
         encoder.finish().unwrap();
         bytes.extend(encoder.take());
-        let read: Vec<RecordBatch> = StreamReader::try_new(bytes.as_slice(), None).unwrap().map(|b| b.unwrap()).collect();
+        let read: Vec<RecordBatch> =
+            StreamReader::try_new(bytes.as_slice(), None).unwrap().map(|b| b.unwrap()).collect();
         assert_eq!(read, [batch.clone(), batch]);
     }
 }

@@ -27,11 +27,18 @@ pub(crate) async fn post(
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
     let key = key(&request)?;
-    let kind = request.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("application/json");
+    let kind = request
+        .headers()
+        .get(CONTENT_TYPE)
+        .and_then(|v| v.to_str().ok())
+        .unwrap_or("application/json");
     let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     let relation = find(&app.catalog(&request), &path)?;
     if relation.kind != RelationKind::Table {
-        let error = Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is a {}, not a table", relation.name, relation.kind.name()));
+        let error = Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is a {}, not a table", relation.name, relation.kind.name()),
+        );
         return Err(error.into());
     }
     let body = app.body(&request, payload).await?;
@@ -40,10 +47,14 @@ pub(crate) async fn post(
     let name = RelationName::parse(&path);
     let done = app.work(async move {
         let _slot = slot;
-        let defaults = || column_defaults(&session.catalog(), &relation.schema_name, &relation.columns);
-        let rows =
-            watchdog::block_in_place_if(|| body.len() > LARGE_BODY_BYTES, || crate::body::decode(&kind, &body, &relation, &defaults()))?;
-        let columns: Vec<String> = rows.schema().fields().iter().map(|f| f.name().clone()).collect();
+        let defaults =
+            || column_defaults(&session.catalog(), &relation.schema_name, &relation.columns);
+        let rows = watchdog::block_in_place_if(
+            || body.len() > LARGE_BODY_BYTES,
+            || crate::body::decode(&kind, &body, &relation, &defaults()),
+        )?;
+        let columns: Vec<String> =
+            rows.schema().fields().iter().map(|f| f.name().clone()).collect();
         if rows.num_rows() == 0 {
             return Ok((json!({ "rows": 0 }), false));
         }
@@ -54,7 +65,9 @@ pub(crate) async fn post(
             let (count, epoch) = session.insert(&name.quoted(), &columns, rows).await?;
             return Ok((json!({ "rows": count, "epoch": epoch.0 }), false));
         };
-        let done = session.insert_once(&relation, &columns, rows, IdempotentRequest { key: &key, body: &body }).await?;
+        let done = session
+            .insert_once(&relation, &columns, rows, IdempotentRequest { key: &key, body: &body })
+            .await?;
         Ok((json!({ "rows": done.rows, "epoch": done.epoch.0 }), done.again))
     });
     let (told, again) = done.await?;
@@ -68,6 +81,7 @@ pub(crate) async fn post(
 /// The `Idempotency-Key` header. Some clients quote it, as the IETF draft does.
 fn key(request: &HttpRequest) -> Result<Option<String>, HttpError> {
     let Some(value) = request.headers().get("idempotency-key") else { return Ok(None) };
-    let key = value.to_str().map_err(|_| HttpError::bad_request("the Idempotency-Key is not ASCII"))?;
+    let key =
+        value.to_str().map_err(|_| HttpError::bad_request("the Idempotency-Key is not ASCII"))?;
     Ok(Some(key.trim().trim_matches('"').to_owned()))
 }

@@ -3,7 +3,9 @@
 //! A path such as `/v1/{views|tables}/{name}/rows` expands to one path per alternative. `*` in its operation ID becomes the resource kind:
 //! `getViewRows`, `getTableRows`.
 
-use crate::{changes, deploy, ingest, prometheus, resources, rows, sql, status, tickets, upload, webhooks};
+use crate::{
+    changes, deploy, ingest, prometheus, resources, rows, sql, status, tickets, upload, webhooks,
+};
 use actix_web::HttpResponse;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -153,7 +155,9 @@ impl Modify for ExpandResourcePaths {
     fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
         let mut all = BTreeMap::new();
         for (path, item) in std::mem::take(&mut api.paths.paths) {
-            let Some((before, rest)) = path.split_once('{').filter(|(_, rest)| rest.split('}').next().is_some_and(|p| p.contains('|')))
+            let Some((before, rest)) = path
+                .split_once('{')
+                .filter(|(_, rest)| rest.split('}').next().is_some_and(|p| p.contains('|')))
             else {
                 all.insert(path, item);
                 continue;
@@ -162,7 +166,8 @@ impl Modify for ExpandResourcePaths {
             for family in alternatives.split('|') {
                 let mut item = item.clone();
                 operations(&mut item).for_each(|operation| name(operation, family));
-                let path: &mut PathItem = all.entry(format!("{before}{family}{after}")).or_default();
+                let path: &mut PathItem =
+                    all.entry(format!("{before}{family}{after}")).or_default();
                 path.merge_operations(item);
             }
         }
@@ -182,17 +187,23 @@ fn name(operation: &mut Operation, family: &str) {
         }
     }
     let (first, rest) = singular.split_at(1);
-    for (text, with) in
-        [(&mut operation.operation_id, format!("{}{rest}", first.to_uppercase())), (&mut operation.summary, singular.to_owned())]
-    {
+    for (text, with) in [
+        (&mut operation.operation_id, format!("{}{rest}", first.to_uppercase())),
+        (&mut operation.summary, singular.to_owned()),
+    ] {
         if let Some(text) = text {
-            *text = text.replace("*s", &format!("*{}", &family[singular.len()..])).replace('*', &with).replace(" a index", " an index");
+            *text = text
+                .replace("*s", &format!("*{}", &family[singular.len()..]))
+                .replace('*', &with)
+                .replace(" a index", " an index");
         }
     }
 }
 
 fn operations(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
-    [&mut item.get, &mut item.post, &mut item.put, &mut item.patch, &mut item.delete].into_iter().flatten()
+    [&mut item.get, &mut item.post, &mut item.put, &mut item.patch, &mut item.delete]
+        .into_iter()
+        .flatten()
 }
 
 /// Adds the security schemes, and to every operation its common parameters and the error response.
@@ -200,8 +211,12 @@ struct AddCommonParts;
 
 impl Modify for AddCommonParts {
     fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
-        for (name, scheme) in [("password", HttpAuthScheme::Basic), ("token", HttpAuthScheme::Bearer)] {
-            api.components.get_or_insert_default().add_security_scheme(name, SecurityScheme::Http(Http::new(scheme)));
+        for (name, scheme) in
+            [("password", HttpAuthScheme::Basic), ("token", HttpAuthScheme::Bearer)]
+        {
+            api.components
+                .get_or_insert_default()
+                .add_security_scheme(name, SecurityScheme::Http(Http::new(scheme)));
         }
         for (path, item) in &mut api.paths.paths {
             for operation in operations(item) {
@@ -209,11 +224,16 @@ impl Modify for AddCommonParts {
                 let places = path.split('{').skip(1).filter_map(|part| part.split('}').next());
                 parameters.extend(places.map(|name| RefOr::T(in_path(name))));
                 if path.starts_with("/v1/") {
-                    let database = ParameterBuilder::from(in_path("database")).parameter_in(ParameterIn::Query).required(Required::False);
+                    let database = ParameterBuilder::from(in_path("database"))
+                        .parameter_in(ParameterIn::Query)
+                        .required(Required::False);
                     parameters.push(RefOr::T(database.description(Some("Default: dev")).build()));
                 }
                 let content = Content::new(Some(Ref::from_schema_name("Problem")));
-                let problem = ResponseBuilder::new().description("An error").content("application/problem+json", content).build();
+                let problem = ResponseBuilder::new()
+                    .description("An error")
+                    .content("application/problem+json", content)
+                    .build();
                 operation.responses.responses.insert("default".into(), RefOr::T(problem));
             }
         }
@@ -222,7 +242,12 @@ impl Modify for AddCommonParts {
 
 fn in_path(name: &str) -> Parameter {
     let text = ObjectBuilder::new().schema_type(Type::String).build();
-    ParameterBuilder::new().name(name).parameter_in(ParameterIn::Path).required(Required::True).schema(Some(text)).build()
+    ParameterBuilder::new()
+        .name(name)
+        .parameter_in(ParameterIn::Path)
+        .required(Required::True)
+        .schema(Some(text))
+        .build()
 }
 
 #[cfg(test)]
@@ -238,19 +263,35 @@ mod tests {
         let mut names = BTreeSet::new();
         for (path, item) in paths {
             for (method, operation) in item.as_object().expect("operations") {
-                let name = operation["operationId"].as_str().unwrap_or_else(|| panic!("{method} {path} has no name"));
+                let name = operation["operationId"]
+                    .as_str()
+                    .unwrap_or_else(|| panic!("{method} {path} has no name"));
                 assert!(names.insert(name.to_owned()), "two operations are called {name}");
-                assert!(operation["summary"].is_string() && !operation.to_string().contains('*'), "{name} is described");
+                assert!(
+                    operation["summary"].is_string() && !operation.to_string().contains('*'),
+                    "{name} is described"
+                );
             }
         }
-        for name in
-            ["runSql", "getViewRows", "getTableRows", "insertRows", "createView", "dropSource", "followSubscription", "findTableRows"]
-        {
+        for name in [
+            "runSql",
+            "getViewRows",
+            "getTableRows",
+            "insertRows",
+            "createView",
+            "dropSource",
+            "followSubscription",
+            "findTableRows",
+        ] {
             assert!(names.contains(name), "{name} is missing in {names:?}");
         }
         // Every route must be documented.
         let routes = include_str!("routes.rs");
-        let served = routes.split("read(\"").chain(routes.split("post(\"")).skip(1).filter_map(|part| part.split('"').next());
+        let served = routes
+            .split("read(\"")
+            .chain(routes.split("post(\""))
+            .skip(1)
+            .filter_map(|part| part.split('"').next());
         for path in served.filter(|path| path.starts_with("/v1") && !path.contains("{family}")) {
             assert!(paths.contains_key(path), "{path} is not described");
         }

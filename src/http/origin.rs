@@ -9,8 +9,9 @@ use actix_web::body::MessageBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::Method;
 use actix_web::http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS,
-    ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_METHOD, CROSS_ORIGIN_RESOURCE_POLICY, HeaderName, HeaderValue, ORIGIN, VARY,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_METHOD,
+    CROSS_ORIGIN_RESOURCE_POLICY, HeaderName, HeaderValue, ORIGIN, VARY,
 };
 use actix_web::middleware::{DefaultHeaders, Next};
 use actix_web::{HttpResponse, ResponseError, web};
@@ -25,13 +26,22 @@ pub(crate) async fn guard(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<impl MessageBody>, actix_web::Error> {
-    let options = request.app_data::<web::Data<HttpState>>().map(|app| (app.options.hosts.clone(), app.options.origins.clone()));
+    let options = request
+        .app_data::<web::Data<HttpState>>()
+        .map(|app| (app.options.hosts.clone(), app.options.origins.clone()));
     let (hosts, origins) = options.unwrap_or_default();
-    let origin = request.headers().get(ORIGIN).filter(|origin| origins.iter().any(|known| *known == **origin)).cloned();
-    let is_preflight = request.method() == Method::OPTIONS && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
+    let origin = request
+        .headers()
+        .get(ORIGIN)
+        .filter(|origin| origins.iter().any(|known| *known == **origin))
+        .cloned();
+    let is_preflight = request.method() == Method::OPTIONS
+        && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
     let mut response = match check(&request, &hosts, origin.is_some()) {
         Err(error) => request.into_response(HttpError::from(error).error_response()),
-        Ok(()) if is_preflight && origin.is_some() => request.into_response(HttpResponse::NoContent().finish()),
+        Ok(()) if is_preflight && origin.is_some() => {
+            request.into_response(HttpResponse::NoContent().finish())
+        }
         Ok(()) => next.call(request).await?.map_into_boxed_body(),
     };
     if !origins.is_empty() {
@@ -49,8 +59,14 @@ pub(crate) async fn guard(
 /// Sent to allowed origins, which authenticate with a header like any other client.
 const CORS_HEADERS: [(HeaderName, &str); 5] = [
     (ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, POST, PUT, PATCH, DELETE"),
-    (ACCESS_CONTROL_ALLOW_HEADERS, "authorization, content-type, accept, idempotency-key, if-none-match, last-event-id, prefer"),
-    (ACCESS_CONTROL_EXPOSE_HEADERS, "etag, idempotency-replayed, link, location, preference-applied, x-epoch, x-warning"),
+    (
+        ACCESS_CONTROL_ALLOW_HEADERS,
+        "authorization, content-type, accept, idempotency-key, if-none-match, last-event-id, prefer",
+    ),
+    (
+        ACCESS_CONTROL_EXPOSE_HEADERS,
+        "etag, idempotency-replayed, link, location, preference-applied, x-epoch, x-warning",
+    ),
     (ACCESS_CONTROL_MAX_AGE, "3600"),
     (CROSS_ORIGIN_RESOURCE_POLICY, "cross-origin"),
 ];
@@ -74,20 +90,30 @@ fn check(request: &ServiceRequest, hosts: &[String], is_known_site: bool) -> Res
     if let Some(host) = host
         && !is_allowed_host(host, hosts)
     {
-        let error = Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("\"{}\" is not an allowed host name", without_port(host)));
+        let error = Error::user(
+            SqlState::INSUFFICIENT_PRIVILEGE,
+            format!("\"{}\" is not an allowed host name", without_port(host)),
+        );
         return Err(error.with_hint("Name it with --http-hosts, or use the server's address."));
     }
     // Somebody may follow a link to the console.
-    let is_visit =
-        request.method() == Method::GET && text("sec-fetch-mode") == Some("navigate") && text("sec-fetch-dest") == Some("document");
-    let is_of_other_site = matches!(text("sec-fetch-site"), Some("cross-site" | "same-site")) && !is_visit;
+    let is_visit = request.method() == Method::GET
+        && text("sec-fetch-mode") == Some("navigate")
+        && text("sec-fetch-dest") == Some("document");
+    let is_of_other_site =
+        matches!(text("sec-fetch-site"), Some("cross-site" | "same-site")) && !is_visit;
     let has_other_origin = match (text("origin"), host) {
-        (Some(origin), Some(host)) => origin.split_once("://").is_none_or(|(_, o)| !o.eq_ignore_ascii_case(host)),
+        (Some(origin), Some(host)) => {
+            origin.split_once("://").is_none_or(|(_, o)| !o.eq_ignore_ascii_case(host))
+        }
         (Some(_), None) => true,
         (None, _) => false,
     };
     if (is_of_other_site || has_other_origin) && !is_known_site {
-        return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "cross-site requests are not allowed"));
+        return Err(Error::user(
+            SqlState::INSUFFICIENT_PRIVILEGE,
+            "cross-site requests are not allowed",
+        ));
     }
     Ok(())
 }
@@ -97,7 +123,9 @@ fn is_allowed_host(host: &str, hosts: &[String]) -> bool {
     let name = without_port(host);
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let is_local = !name.contains('.') || name.to_ascii_lowercase().ends_with(".localhost");
-    is_address || is_local || hosts.iter().any(|known| known.eq_ignore_ascii_case(name.trim_end_matches('.')))
+    is_address
+        || is_local
+        || hosts.iter().any(|known| known.eq_ignore_ascii_case(name.trim_end_matches('.')))
 }
 
 fn without_port(host: &str) -> &str {
@@ -113,7 +141,9 @@ mod tests {
     use actix_web::test::TestRequest;
 
     fn is_taken(method: Method, path: &str, headers: &[(&'static str, &'static str)]) -> bool {
-        let request = headers.iter().fold(TestRequest::with_uri(path).method(method), |r, header| r.insert_header(*header));
+        let request = headers
+            .iter()
+            .fold(TestRequest::with_uri(path).method(method), |r, header| r.insert_header(*header));
         check(&request.to_srv_request(), &["db.example.com".to_owned()], false).is_ok()
     }
 
@@ -131,9 +161,21 @@ mod tests {
         ] {
             assert!(is_taken(Method::POST, "/v1/sql", &[("host", host)]), "{host}");
         }
-        for host in ["evil.example:4567", "127.0.0.1.evil.example", "db.example.com.evil.example", "evil.example."] {
+        for host in [
+            "evil.example:4567",
+            "127.0.0.1.evil.example",
+            "db.example.com.evil.example",
+            "evil.example.",
+        ] {
             assert!(!is_taken(Method::POST, "/v1/sql", &[("host", host)]), "{host}");
-            assert!(!is_taken(Method::GET, "/v1/views/v/rows", &[("host", host), ("origin", "http://evil.example:4567")]), "{host}");
+            assert!(
+                !is_taken(
+                    Method::GET,
+                    "/v1/views/v/rows",
+                    &[("host", host), ("origin", "http://evil.example:4567")]
+                ),
+                "{host}"
+            );
             assert!(is_taken(Method::GET, "/metrics", &[("host", host)]), "{host}");
         }
     }
@@ -141,16 +183,38 @@ mod tests {
     #[test]
     fn pages_of_other_sites_are_refused() {
         let host = ("host", "localhost:4567");
-        assert!(is_taken(Method::POST, "/v1/sql", &[host, ("origin", "http://localhost:4567"), ("sec-fetch-site", "same-origin")]));
+        assert!(is_taken(
+            Method::POST,
+            "/v1/sql",
+            &[host, ("origin", "http://localhost:4567"), ("sec-fetch-site", "same-origin")]
+        ));
         for origin in ["http://evil.example", "null", "http://localhost:4568"] {
             assert!(!is_taken(Method::POST, "/v1/sql", &[host, ("origin", origin)]), "{origin}");
-            assert!(!is_taken(Method::GET, "/v1/views/v/rows", &[host, ("origin", origin)]), "{origin}");
+            assert!(
+                !is_taken(Method::GET, "/v1/views/v/rows", &[host, ("origin", origin)]),
+                "{origin}"
+            );
         }
-        let script = [host, ("sec-fetch-site", "cross-site"), ("sec-fetch-mode", "no-cors"), ("sec-fetch-dest", "script")];
+        let script = [
+            host,
+            ("sec-fetch-site", "cross-site"),
+            ("sec-fetch-mode", "no-cors"),
+            ("sec-fetch-dest", "script"),
+        ];
         assert!(!is_taken(Method::GET, "/v1/views/v/rows", &script));
-        let frame = [host, ("sec-fetch-site", "same-site"), ("sec-fetch-mode", "navigate"), ("sec-fetch-dest", "iframe")];
+        let frame = [
+            host,
+            ("sec-fetch-site", "same-site"),
+            ("sec-fetch-mode", "navigate"),
+            ("sec-fetch-dest", "iframe"),
+        ];
         assert!(!is_taken(Method::GET, "/", &frame));
-        let link = [host, ("sec-fetch-site", "cross-site"), ("sec-fetch-mode", "navigate"), ("sec-fetch-dest", "document")];
+        let link = [
+            host,
+            ("sec-fetch-site", "cross-site"),
+            ("sec-fetch-mode", "navigate"),
+            ("sec-fetch-dest", "document"),
+        ];
         assert!(is_taken(Method::GET, "/", &link));
         assert!(!is_taken(Method::POST, "/v1/sql", &link));
     }

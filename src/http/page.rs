@@ -23,8 +23,16 @@ use std::sync::Arc;
 /// Rows of a JSON answer without a `limit`.
 const DEFAULT_LIMIT: u64 = 1000;
 /// The operators of `?column[name]=value`.
-const COMPARISONS: [(&str, &str); 8] =
-    [("eq", "="), ("ne", "<>"), ("lt", "<"), ("lte", "<="), ("gt", ">"), ("gte", ">="), ("like", "LIKE"), ("ilike", "ILIKE")];
+const COMPARISONS: [(&str, &str); 8] = [
+    ("eq", "="),
+    ("ne", "<>"),
+    ("lt", "<"),
+    ("lte", "<="),
+    ("gt", ">"),
+    ("gte", ">="),
+    ("like", "LIKE"),
+    ("ilike", "ILIKE"),
+];
 
 /// A parsed query string.
 #[derive(Debug)]
@@ -86,25 +94,37 @@ impl PageRequest {
     /// `limited`: the response is buffered in memory.
     pub(crate) fn new(relation: &Relation, query: &str, limited: bool) -> Result<Self, HttpError> {
         let mut pairs = query::pairs(query)?;
-        let as_of = query::take(&mut pairs, "as_of")?
-            .map(|text| text.parse::<u64>().map_or_else(|_| query::literal(&text), |epoch| epoch.to_string()));
+        let as_of = query::take(&mut pairs, "as_of")?.map(|text| {
+            text.parse::<u64>().map_or_else(|_| query::literal(&text), |epoch| epoch.to_string())
+        });
         let names = |list: Option<String>| {
             let list = list.unwrap_or_default();
-            list.split(',').map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect::<Vec<_>>()
+            list.split(',')
+                .map(|name| name.trim().to_owned())
+                .filter(|name| !name.is_empty())
+                .collect::<Vec<_>>()
         };
         let mut columns = names(query::take(&mut pairs, "columns")?);
         if columns.is_empty() {
-            columns = relation.columns.iter().filter(|c| !c.hidden).map(|c| c.name.clone()).collect();
+            columns =
+                relation.columns.iter().filter(|c| !c.hidden).map(|c| c.name.clone()).collect();
         }
         let limit = query::take_number(&mut pairs, "limit")?.or(limited.then_some(DEFAULT_LIMIT));
         let shape = match query::take(&mut pairs, "shape")?.as_deref() {
             None | Some("arrays") => JsonRowLayout::Arrays,
             Some("objects") => JsonRowLayout::Objects,
-            Some(other) => return Err(HttpError::bad_request(format!("parameter \"shape\" must be arrays or objects: \"{other}\""))),
+            Some(other) => {
+                return Err(HttpError::bad_request(format!(
+                    "parameter \"shape\" must be arrays or objects: \"{other}\""
+                )));
+            }
         };
         let after = query::take(&mut pairs, "after")?;
-        let after = after
-            .map(|text| PageToken::parse(&text).ok_or_else(|| HttpError::bad_request("parameter \"after\" is not a valid page token")));
+        let after = after.map(|text| {
+            PageToken::parse(&text).ok_or_else(|| {
+                HttpError::bad_request("parameter \"after\" is not a valid page token")
+            })
+        });
         let after = after.transpose()?;
         let asked = query::take(&mut pairs, "order")?;
         if let (Some(asked), Some(place)) = (&asked, &after)
@@ -112,10 +132,13 @@ impl PageRequest {
         {
             return Err(HttpError::bad_request("parameter \"after\" was issued for another order"));
         }
-        let asked = asked.or_else(|| after.as_ref().map(|place| place.order.clone())).unwrap_or_default();
+        let asked =
+            asked.or_else(|| after.as_ref().map(|place| place.order.clone())).unwrap_or_default();
         let (order, is_unique) = order(relation, &names(Some(asked.clone())));
         if after.as_ref().is_some_and(|place| place.values.len() != order.len()) {
-            return Err(HttpError::bad_request("parameter \"after\" was issued for another relation"));
+            return Err(HttpError::bad_request(
+                "parameter \"after\" was issued for another relation",
+            ));
         }
         let mut page = PageRequest {
             shape,
@@ -137,10 +160,11 @@ impl PageRequest {
     /// `column=value`, `column[gt]=value`, `column[in]=a,b`, `column[is]=null`.
     fn filter(&mut self, relation: &Relation, name: &str, value: String) -> Result<(), HttpError> {
         let is_column = relation.columns.iter().any(|c| c.name == name && !c.hidden);
-        let (column, comparison) = match name.strip_suffix(']').and_then(|rest| rest.rsplit_once('[')) {
-            Some(parts) if !is_column => parts,
-            _ => (name, "eq"),
-        };
+        let (column, comparison) =
+            match name.strip_suffix(']').and_then(|rest| rest.rsplit_once('[')) {
+                Some(parts) if !is_column => parts,
+                _ => (name, "eq"),
+            };
         let quoted = ident(column);
         let condition = match comparison {
             "is" => match value.as_str() {
@@ -158,14 +182,26 @@ impl PageRequest {
                     values.extend(record);
                     Ok::<_, Error>(())
                 })?;
-                let places: Vec<String> = values.into_iter().map(|value| self.parameter(Some(value.unwrap_or_default()))).collect();
-                if places.is_empty() { "false".into() } else { format!("{quoted} IN ({})", places.join(", ")) }
+                let places: Vec<String> = values
+                    .into_iter()
+                    .map(|value| self.parameter(Some(value.unwrap_or_default())))
+                    .collect();
+                if places.is_empty() {
+                    "false".into()
+                } else {
+                    format!("{quoted} IN ({})", places.join(", "))
+                }
             }
             other => {
-                let Some((_, operator)) = COMPARISONS.iter().find(|(name, _)| *name == other) else {
+                let Some((_, operator)) = COMPARISONS.iter().find(|(name, _)| *name == other)
+                else {
                     let all: Vec<&str> = COMPARISONS.iter().map(|(name, _)| *name).collect();
-                    let error = HttpError::bad_request(format!("\"{other}\" in parameter \"{name}\" is no comparison"));
-                    return Err(error.with_hint(&format!("There are {}, in and is.", all.join(", "))));
+                    let error = HttpError::bad_request(format!(
+                        "\"{other}\" in parameter \"{name}\" is no comparison"
+                    ));
+                    return Err(
+                        error.with_hint(&format!("There are {}, in and is.", all.join(", ")))
+                    );
                 };
                 format!("{quoted} {operator} {}", self.parameter(Some(value)))
             }
@@ -189,8 +225,15 @@ impl PageRequest {
         let mut shown: Vec<String> = self.columns.iter().map(|column| ident(column)).collect();
         let mut end = String::new();
         if self.is_ordered {
-            shown.extend(self.order.iter().enumerate().map(|(i, order)| format!("{} AS \"place {i}\"", ident(&order.column))));
-            let order = self.order.iter().map(|order| format!("{}{}", ident(&order.column), if order.descending { " DESC" } else { "" }));
+            shown.extend(
+                self.order
+                    .iter()
+                    .enumerate()
+                    .map(|(i, order)| format!("{} AS \"place {i}\"", ident(&order.column))),
+            );
+            let order = self.order.iter().map(|order| {
+                format!("{}{}", ident(&order.column), if order.descending { " DESC" } else { "" })
+            });
             end = format!(" ORDER BY {}", order.collect::<Vec<_>>().join(", "));
         }
         if let Some(limit) = self.limit {
@@ -199,9 +242,20 @@ impl PageRequest {
         if let Some(place) = place.filter(|_| !self.is_unique) {
             end += &format!(" OFFSET {}", place.same);
         }
-        let conditions = if conditions.is_empty() { String::new() } else { format!(" WHERE {}", conditions.join(" AND ")) };
-        let version = self.as_of.as_ref().map(|time| format!(" FOR SYSTEM_TIME AS OF {time}")).unwrap_or_default();
-        (format!("SELECT {} FROM {}{version}{conditions}{end}", shown.join(", "), name.quoted()), parameters)
+        let conditions = if conditions.is_empty() {
+            String::new()
+        } else {
+            format!(" WHERE {}", conditions.join(" AND "))
+        };
+        let version = self
+            .as_of
+            .as_ref()
+            .map(|time| format!(" FOR SYSTEM_TIME AS OF {time}"))
+            .unwrap_or_default();
+        (
+            format!("SELECT {} FROM {}{version}{conditions}{end}", shown.join(", "), name.quoted()),
+            parameters,
+        )
     }
 
     /// The predicate for rows after a token, including ties if the sort key is not unique. NULL sorts last, as in PostgreSQL.
@@ -211,12 +265,18 @@ impl PageRequest {
         for (order, value) in self.order.iter().zip(&place.values) {
             let column = ident(&order.column);
             let (equal, behind) = match value {
-                None => (format!("{column} IS NULL"), order.descending.then(|| format!("{column} IS NOT NULL"))),
+                None => (
+                    format!("{column} IS NULL"),
+                    order.descending.then(|| format!("{column} IS NOT NULL")),
+                ),
                 Some(value) => {
                     parameters.push(Some(value.clone()));
                     let at = parameters.len();
-                    let behind =
-                        if order.descending { format!("{column} < ${at}") } else { format!("({column} > ${at} OR {column} IS NULL)") };
+                    let behind = if order.descending {
+                        format!("{column} < ${at}")
+                    } else {
+                        format!("({column} > ${at} OR {column} IS NULL)")
+                    };
                     (format!("{column} = ${at}"), Some(behind))
                 }
             };
@@ -232,10 +292,18 @@ impl PageRequest {
     }
 
     /// Removes the look-ahead row and the extra columns, and records the page's end.
-    fn cut(&self, outcome: StatementOutcome, end: &Arc<Mutex<PageEnd>>) -> Result<StatementOutcome, Error> {
+    fn cut(
+        &self,
+        outcome: StatementOutcome,
+        end: &Arc<Mutex<PageEnd>>,
+    ) -> Result<StatementOutcome, Error> {
         let (width, limit, end) = (self.columns.len(), self.limit.unwrap_or(u64::MAX), end.clone());
         let shown: Vec<usize> = (0..width).collect();
-        let schema = outcome.schema.as_ref().map(|schema| schema.project(&shown).map(Arc::new)).transpose()?;
+        let schema = outcome
+            .schema
+            .as_ref()
+            .map(|schema| schema.project(&shown).map(Arc::new))
+            .transpose()?;
         let cut = move |batch: Result<RecordBatch, Error>| {
             let batch = batch?;
             let mut end = end.lock();
@@ -243,9 +311,14 @@ impl PageRequest {
             end.has_more |= rows < batch.num_rows();
             end.given += rows as u64;
             let batch = batch.slice(0, rows);
-            let places: Vec<TextColumn> = batch.columns()[width..].iter().map(|column| TextColumn::new(column.as_ref())).collect();
+            let places: Vec<TextColumn> = batch.columns()[width..]
+                .iter()
+                .map(|column| TextColumn::new(column.as_ref()))
+                .collect();
             for row in 0..rows {
-                let value = |(column, place): (usize, &TextColumn)| (!batch.column(width + column).is_null(row)).then(|| place.text(row));
+                let value = |(column, place): (usize, &TextColumn)| {
+                    (!batch.column(width + column).is_null(row)).then(|| place.text(row))
+                };
                 let values: Vec<Option<String>> = places.iter().enumerate().map(value).collect();
                 let is_same = values == end.place.values;
                 end.place.same = if is_same { end.place.same + 1 } else { 1 };
@@ -253,11 +326,18 @@ impl PageRequest {
             }
             Ok(batch.project(&shown)?)
         };
-        Ok(StatementOutcome { schema: schema.or_else(|| Some(Arc::new(Schema::empty()))), rows: outcome.rows.map(cut).boxed(), ..outcome })
+        Ok(StatementOutcome {
+            schema: schema.or_else(|| Some(Arc::new(Schema::empty()))),
+            rows: outcome.rows.map(cut).boxed(),
+            ..outcome
+        })
     }
 
     /// Trims a result to the page. Call the returned function after reading the rows to get the next page.
-    pub(crate) fn take(&self, outcome: StatementOutcome) -> Result<(StatementOutcome, impl FnOnce() -> NextPage + use<>), Error> {
+    pub(crate) fn take(
+        &self,
+        outcome: StatementOutcome,
+    ) -> Result<(StatementOutcome, impl FnOnce() -> NextPage + use<>), Error> {
         let place = self.after.clone().unwrap_or_default();
         let end = Arc::new(Mutex::new(PageEnd { place, ..PageEnd::default() }));
         let mut outcome = self.cut(outcome, &end)?;
@@ -329,13 +409,25 @@ mod tests {
 
     #[test]
     fn query_strings_become_queries() {
-        assert_eq!(sql("").unwrap(), (r#"SELECT "a", "b", "n" FROM "public"."v" LIMIT 1001"#.into(), vec![]));
-        let (query, parameters) = sql("columns=n&a=1&n[gte]=2&b[in]=x,%22y,z%22&n[is]=not_null&limit=5").unwrap();
-        assert_eq!(query, r#"SELECT "n" FROM "public"."v" WHERE "a" = $1 AND "n" >= $2 AND "b" IN ($3, $4) AND "n" IS NOT NULL LIMIT 6"#);
+        assert_eq!(
+            sql("").unwrap(),
+            (r#"SELECT "a", "b", "n" FROM "public"."v" LIMIT 1001"#.into(), vec![])
+        );
+        let (query, parameters) =
+            sql("columns=n&a=1&n[gte]=2&b[in]=x,%22y,z%22&n[is]=not_null&limit=5").unwrap();
+        assert_eq!(
+            query,
+            r#"SELECT "n" FROM "public"."v" WHERE "a" = $1 AND "n" >= $2 AND "b" IN ($3, $4) AND "n" IS NOT NULL LIMIT 6"#
+        );
         assert_eq!(parameters, [text("1"), text("2"), text("x"), text("y,z")]);
         let (query, _) = sql("order=-n,b&columns=n&limit=5").unwrap();
         let places = r#""n" AS "place 0", "b" AS "place 1", "a" AS "place 2""#;
-        assert_eq!(query, format!(r#"SELECT "n", {places} FROM "public"."v" ORDER BY "n" DESC, "b", "a" LIMIT 6"#));
+        assert_eq!(
+            query,
+            format!(
+                r#"SELECT "n", {places} FROM "public"."v" ORDER BY "n" DESC, "b", "a" LIMIT 6"#
+            )
+        );
         for (wrong, part) in [
             ("n[near]=1", "no comparison"),
             ("n[is]=5", "one of null"),
@@ -351,7 +443,8 @@ mod tests {
 
     #[test]
     fn a_page_begins_behind_the_one_before() {
-        let place = PageToken { order: "-n".into(), values: vec![None, text("5"), text("x")], same: 1 };
+        let place =
+            PageToken { order: "-n".into(), values: vec![None, text("5"), text("x")], same: 1 };
         assert_eq!(PageToken::parse(&place.text()), Some(place.clone()));
         let (query, parameters) = sql(&format!("after={}", place.text())).unwrap();
         let behind = [
@@ -359,9 +452,17 @@ mod tests {
             r#""n" IS NULL AND ("a" > $1 OR "a" IS NULL)"#,
             r#""n" IS NULL AND "a" = $1 AND ("b" > $2 OR "b" IS NULL)"#,
         ];
-        assert!(query.contains(&format!("WHERE ({}) ORDER BY \"n\" DESC, \"a\", \"b\"", behind.join(" OR "))), "{query}");
+        assert!(
+            query.contains(&format!(
+                "WHERE ({}) ORDER BY \"n\" DESC, \"a\", \"b\"",
+                behind.join(" OR ")
+            )),
+            "{query}"
+        );
         assert_eq!(parameters, [text("5"), text("x")]);
-        assert!(sql(&format!("order=n&after={}", place.text())).unwrap_err().contains("another order"));
+        assert!(
+            sql(&format!("order=n&after={}", place.text())).unwrap_err().contains("another order")
+        );
         let other = PageToken { values: vec![None], ..place };
         assert!(sql(&format!("after={}", other.text())).unwrap_err().contains("another relation"));
     }
@@ -373,6 +474,10 @@ mod tests {
         let place = PageToken { order: String::new(), values: vec![text("x"), None], same: 3 };
         let page = PageRequest::new(&relation, &format!("after={}", place.text()), true).unwrap();
         let (query, _) = page.statement(&RelationName::parse("v"));
-        assert!(query.contains(r#"OR "b" = $1 AND "n" IS NULL)"#) && query.ends_with("LIMIT 1001 OFFSET 3"), "{query}");
+        assert!(
+            query.contains(r#"OR "b" = $1 AND "n" IS NULL)"#)
+                && query.ends_with("LIMIT 1001 OFFSET 3"),
+            "{query}"
+        );
     }
 }

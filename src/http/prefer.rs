@@ -14,7 +14,9 @@ pub(crate) const ASYNC: &str = "respond-async";
 /// Whether a request states a preference.
 pub(crate) fn has(request: &HttpRequest, preference: &str) -> bool {
     let values = request.headers().get_all(&PREFER).filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split([',', ';'])).any(|one| one.replace([' ', '"'], "").eq_ignore_ascii_case(preference))
+    values
+        .flat_map(|value| value.split([',', ';']))
+        .any(|one| one.replace([' ', '"'], "").eq_ignore_ascii_case(preference))
 }
 
 /// Adds a preference to `Preference-Applied`.
@@ -29,7 +31,9 @@ mod tests {
 
     #[test]
     fn preferences_are_found_among_others() {
-        let request = TestRequest::default().insert_header(("prefer", "wait=10, Return = \"minimal\"")).to_http_request();
+        let request = TestRequest::default()
+            .insert_header(("prefer", "wait=10, Return = \"minimal\""))
+            .to_http_request();
         assert!(has(&request, MINIMAL) && !has(&request, ASYNC));
         assert!(!has(&TestRequest::default().to_http_request(), MINIMAL));
     }

@@ -12,7 +12,10 @@ use std::borrow::Cow;
 pub(crate) fn pairs(query: &str) -> Result<Vec<(String, String)>, HttpError> {
     // The decoder would silently replace invalid UTF-8.
     let byte = |part: &str| part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
-    let decoded = query.split('%').skip(1).flat_map(|part| byte(part).into_iter().chain(part.bytes().skip(2)));
+    let decoded = query
+        .split('%')
+        .skip(1)
+        .flat_map(|part| byte(part).into_iter().chain(part.bytes().skip(2)));
     if String::from_utf8(decoded.collect()).is_err() {
         return Err(HttpError::bad_request("the query string is not UTF-8"));
     }
@@ -22,7 +25,10 @@ pub(crate) fn pairs(query: &str) -> Result<Vec<(String, String)>, HttpError> {
 }
 
 /// Removes and returns a parameter. A duplicate is an error.
-pub(crate) fn take(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Option<String>, HttpError> {
+pub(crate) fn take(
+    pairs: &mut Vec<(String, String)>,
+    name: &str,
+) -> Result<Option<String>, HttpError> {
     let Some(at) = pairs.iter().position(|(n, _)| n == name) else { return Ok(None) };
     let (_, value) = pairs.remove(at);
     if pairs.iter().any(|(n, _)| n == name) {
@@ -32,10 +38,17 @@ pub(crate) fn take(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Opti
 }
 
 /// Removes and parses an integer parameter.
-pub(crate) fn take_number(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Option<u64>, HttpError> {
+pub(crate) fn take_number(
+    pairs: &mut Vec<(String, String)>,
+    name: &str,
+) -> Result<Option<u64>, HttpError> {
     take(pairs, name)?
         .map(|text| {
-            text.parse().map_err(|_| HttpError::bad_request(format!("parameter \"{name}\" must be a non-negative integer: \"{text}\"")))
+            text.parse().map_err(|_| {
+                HttpError::bad_request(format!(
+                    "parameter \"{name}\" must be a non-negative integer: \"{text}\""
+                ))
+            })
         })
         .transpose()
 }
@@ -45,7 +58,9 @@ pub(crate) fn take_flag(pairs: &mut Vec<(String, String)>, name: &str) -> Result
     match take(pairs, name)?.as_deref() {
         None | Some("false") => Ok(false),
         Some("true" | "") => Ok(true),
-        Some(text) => Err(HttpError::bad_request(format!("parameter \"{name}\" must be true or false: \"{text}\""))),
+        Some(text) => Err(HttpError::bad_request(format!(
+            "parameter \"{name}\" must be true or false: \"{text}\""
+        ))),
     }
 }
 
@@ -69,14 +84,21 @@ pub(crate) fn object_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, HttpEr
 
 /// The error for an invalid JSON body.
 pub(crate) fn unreadable(error: &serde_json::Error) -> HttpError {
-    let state = if error.is_data() { SqlState::INVALID_PARAMETER_VALUE } else { SqlState::INVALID_TEXT };
+    let state =
+        if error.is_data() { SqlState::INVALID_PARAMETER_VALUE } else { SqlState::INVALID_TEXT };
     Error::user(state, format!("invalid JSON in request body: {error}")).into()
 }
 
 /// A text as a part of a URL.
 pub(crate) fn encoded(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes().map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+    text.bytes()
+        .map(
+            |byte| {
+                if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+            },
+        )
+        .collect()
 }
 
 /// `"name"`, quoted for SQL.
@@ -99,8 +121,13 @@ pub(crate) struct RelationName {
 impl RelationName {
     pub(crate) fn parse(text: &str) -> Self {
         // A schema with a dot in its name is quoted.
-        let quoted = text.strip_prefix('"').and_then(|rest| rest.split_once("\".")).filter(|(schema, _)| schema.contains('.'));
-        let (schema, name) = quoted.or(text.split_once('.')).unwrap_or((eddyline_protocol::catalog::DEFAULT_SCHEMA, text));
+        let quoted = text
+            .strip_prefix('"')
+            .and_then(|rest| rest.split_once("\"."))
+            .filter(|(schema, _)| schema.contains('.'));
+        let (schema, name) = quoted
+            .or(text.split_once('.'))
+            .unwrap_or((eddyline_protocol::catalog::DEFAULT_SCHEMA, text));
         RelationName { schema: schema.to_owned(), name: name.to_owned() }
     }
 
@@ -115,7 +142,9 @@ pub(crate) fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::Null => None,
         Value::String(text) => Some(text.clone()),
-        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => Some(value.to_string()),
+        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
+            Some(value.to_string())
+        }
     }
 }
 
@@ -125,14 +154,18 @@ pub(crate) fn for_type<'a>(data_type: &DataType, text: &'a str) -> Cow<'a, str> 
         return Cow::Borrowed(text);
     }
     // A PostgreSQL literal can also start with a bracket: `[2:3]={a,b}`.
-    serde_json::from_str::<Vec<Value>>(text).map_or(Cow::Borrowed(text), |items| Cow::Owned(array_text(&items)))
+    serde_json::from_str::<Vec<Value>>(text)
+        .map_or(Cow::Borrowed(text), |items| Cow::Owned(array_text(&items)))
 }
 
 fn array_text(items: &[Value]) -> String {
     let item = |value: &Value| match value {
         Value::Null => "NULL".to_owned(),
         Value::Array(items) => array_text(items),
-        other => format!("\"{}\"", scalar_text(other).unwrap_or_default().replace('\\', "\\\\").replace('"', "\\\"")),
+        other => format!(
+            "\"{}\"",
+            scalar_text(other).unwrap_or_default().replace('\\', "\\\\").replace('"', "\\\"")
+        ),
     };
     format!("{{{}}}", items.iter().map(item).collect::<Vec<_>>().join(","))
 }

@@ -62,9 +62,16 @@ struct Column {
 
 impl Creation {
     /// The statement, and where in it the user's query begins.
-    pub(crate) fn sql(&self, family: ResourceKind, or_replace: bool) -> Result<(String, usize), HttpError> {
+    pub(crate) fn sql(
+        &self,
+        family: ResourceKind,
+        or_replace: bool,
+    ) -> Result<(String, usize), HttpError> {
         if self.name.is_empty() {
-            return Err(HttpError::bad_request(format!("the {} needs a \"name\"", family.singular())));
+            return Err(HttpError::bad_request(format!(
+                "the {} needs a \"name\"",
+                family.singular()
+            )));
         }
         let unwanted = match family {
             ResourceKind::Views => self.columns.is_some() || self.from.is_some(),
@@ -72,9 +79,13 @@ impl Creation {
                 self.columns.is_some() || self.primary_key.is_some() || self.query.is_some()
             }
             ResourceKind::Sinks => self.columns.is_some() || self.primary_key.is_some(),
-            ResourceKind::Sources | ResourceKind::Tables => self.query.is_some() || self.from.is_some(),
+            ResourceKind::Sources | ResourceKind::Tables => {
+                self.query.is_some() || self.from.is_some()
+            }
         };
-        if unwanted || family != ResourceKind::Indexes && (self.key.is_some() || self.options.unique) {
+        if unwanted
+            || family != ResourceKind::Indexes && (self.key.is_some() || self.options.unique)
+        {
             return Err(HttpError::bad_request(format!("the body has fields that {} does not have", family.with_article())).with_hint(
                 "Views have name, query, with, options; indexes name, from, key; subscriptions name, from, with; \
                  sinks name, query or from, with; tables and sources name, columns, primary_key, with.",
@@ -92,12 +103,30 @@ impl Creation {
         };
         let exists = if self.options.if_not_exists { "IF NOT EXISTS " } else { "" };
         let name = RelationName::parse(&self.name);
-        let mut sql = format!("CREATE {}{kind} {exists}", if or_replace { "OR REPLACE " } else { "" });
+        let mut sql =
+            format!("CREATE {}{kind} {exists}", if or_replace { "OR REPLACE " } else { "" });
         if family == ResourceKind::Indexes {
-            let table = self.from.as_deref().map(RelationName::parse).filter(|table| table.schema == name.schema);
-            let needs = || HttpError::bad_request("an index needs \"key\", and in \"from\" a relation of its own schema");
+            let table = self
+                .from
+                .as_deref()
+                .map(RelationName::parse)
+                .filter(|table| table.schema == name.schema);
+            let needs = || {
+                HttpError::bad_request(
+                    "an index needs \"key\", and in \"from\" a relation of its own schema",
+                )
+            };
             let (table, key) = table.zip(self.key.as_ref()).ok_or_else(needs)?;
-            return Ok((format!("{sql}{} ON {} ({}){}", ident(&name.name), table.quoted(), idents(key), self.connector()?), 0));
+            return Ok((
+                format!(
+                    "{sql}{} ON {} ({}){}",
+                    ident(&name.name),
+                    table.quoted(),
+                    idents(key),
+                    self.connector()?
+                ),
+                0,
+            ));
         }
         sql += &name.quoted();
         if family == ResourceKind::Views {
@@ -118,8 +147,15 @@ impl Creation {
             }
             (None, Some(from)) => sql += &format!(" FROM {}", RelationName::parse(from).quoted()),
             (None, None) if matches!(family, ResourceKind::Sources | ResourceKind::Tables) => {}
-            _ if family == ResourceKind::Subscriptions => return Err(HttpError::bad_request("a subscription needs \"from\"")),
-            _ => return Err(HttpError::bad_request(format!("a {} needs \"query\"", family.singular()))),
+            _ if family == ResourceKind::Subscriptions => {
+                return Err(HttpError::bad_request("a subscription needs \"from\""));
+            }
+            _ => {
+                return Err(HttpError::bad_request(format!(
+                    "a {} needs \"query\"",
+                    family.singular()
+                )));
+            }
         }
         if family != ResourceKind::Views {
             sql += &self.connector()?;
@@ -128,7 +164,8 @@ impl Creation {
     }
 
     fn column_list(&self) -> Result<String, HttpError> {
-        let mut parts = self.columns.iter().flatten().map(Column::sql).collect::<Result<Vec<_>, _>>()?;
+        let mut parts =
+            self.columns.iter().flatten().map(Column::sql).collect::<Result<Vec<_>, _>>()?;
         parts.extend(self.primary_key.iter().map(|key| format!("PRIMARY KEY ({})", idents(key))));
         Ok(format!(" ({})", parts.join(", ")))
     }
@@ -159,7 +196,10 @@ impl Creation {
 impl Column {
     fn sql(&self) -> Result<String, HttpError> {
         if parse_name(&self.type_name).is_none() {
-            let error = Error::user(SqlState::UNDEFINED_OBJECT, format!("type \"{}\" does not exist", self.type_name));
+            let error = Error::user(
+                SqlState::UNDEFINED_OBJECT,
+                format!("type \"{}\" does not exist", self.type_name),
+            );
             return Err(HttpError { status: Some(StatusCode::BAD_REQUEST), ..error.into() });
         }
         let null = if self.nullable == Some(false) { " NOT NULL" } else { "" };
@@ -200,20 +240,34 @@ pub(crate) struct Alteration {
 
 impl Alteration {
     pub(crate) fn statements(&self, relation: &Relation) -> Result<Vec<String>, HttpError> {
-        if self.name.iter().chain(self.add_columns.iter().map(|column| &column.name)).any(String::is_empty) {
+        if self
+            .name
+            .iter()
+            .chain(self.add_columns.iter().map(|column| &column.name))
+            .any(String::is_empty)
+        {
             return Err(HttpError::bad_request("a name must not be empty"));
         }
-        let mut actions = Vec::from_iter(self.drop_columns.iter().map(|name| format!("DROP COLUMN {}", ident(name))));
+        let mut actions = Vec::from_iter(
+            self.drop_columns.iter().map(|name| format!("DROP COLUMN {}", ident(name))),
+        );
         for column in &self.add_columns {
             actions.push(format!("ADD COLUMN {}", column.sql()?));
         }
         if !self.with.is_empty() {
             actions.push(format!("SET ({})", options(&self.with)?));
         }
-        actions.extend(self.paused.map(|is_paused| if is_paused { "PAUSE" } else { "RESUME" }.to_owned()));
+        actions.extend(
+            self.paused.map(|is_paused| if is_paused { "PAUSE" } else { "RESUME" }.to_owned()),
+        );
         actions.extend(self.owner.iter().map(|owner| format!("OWNER TO {}", ident(owner))));
         actions.extend(self.name.iter().map(|name| format!("RENAME TO {}", ident(name))));
-        let alter = format!("ALTER {} {}.{}", relation.kind.name().to_uppercase(), ident(&relation.schema_name), ident(&relation.name));
+        let alter = format!(
+            "ALTER {} {}.{}",
+            relation.kind.name().to_uppercase(),
+            ident(&relation.schema_name),
+            ident(&relation.name)
+        );
         Ok(actions.iter().map(|action| format!("{alter} {action}")).collect())
     }
 }
@@ -224,14 +278,19 @@ mod tests {
     use serde_json::json;
 
     fn sql(family: ResourceKind, body: Value) -> Result<String, String> {
-        let creation: Creation = query::body(body.to_string().as_bytes()).map_err(|e| e.to_string())?;
+        let creation: Creation =
+            query::body(body.to_string().as_bytes()).map_err(|e| e.to_string())?;
         creation.sql(family, false).map(|(sql, _)| sql).map_err(|e| e.to_string())
     }
 
     #[test]
     fn creations_become_statements() {
         assert_eq!(
-            sql(ResourceKind::Views, json!({"name": "v", "query": "SELECT 1", "options": {"if_not_exists": true}})).unwrap(),
+            sql(
+                ResourceKind::Views,
+                json!({"name": "v", "query": "SELECT 1", "options": {"if_not_exists": true}})
+            )
+            .unwrap(),
             "CREATE MATERIALIZED VIEW IF NOT EXISTS \"public\".\"v\" AS SELECT 1"
         );
         let table = json!({"name": "t", "columns": [{"name": "id", "type": "bigint", "nullable": false}, {"name": "x y", "type": "numeric(10,2)"}],
@@ -247,7 +306,11 @@ mod tests {
             "CREATE SOURCE \"public\".\"s\" (\"id\" int) WITH (connector = 'datagen', fields.id.max = '5') FORMAT PLAIN ENCODE JSON"
         );
         assert_eq!(
-            sql(ResourceKind::Sinks, json!({"name": "k", "from": "v", "with": {"connector": "blackhole"}})).unwrap(),
+            sql(
+                ResourceKind::Sinks,
+                json!({"name": "k", "from": "v", "with": {"connector": "blackhole"}})
+            )
+            .unwrap(),
             "CREATE SINK \"public\".\"k\" FROM \"public\".\"v\" WITH (connector = 'blackhole')"
         );
     }
@@ -257,14 +320,29 @@ mod tests {
         for (family, body, part) in [
             (ResourceKind::Views, json!({"name": "v"}), "\"query\""),
             (ResourceKind::Views, json!({"query": "SELECT 1"}), "name"),
-            (ResourceKind::Views, json!({"name": "v", "query": "SELECT 1", "columns": []}), "does not have"),
-            (ResourceKind::Tables, json!({"name": "t", "columns": [{"name": "a", "type": "int); DROP TABLE x"}]}), "does not exist"),
-            (ResourceKind::Sources, json!({"name": "s", "with": {"a = 'b') --": 1}}), "not a valid option name"),
+            (
+                ResourceKind::Views,
+                json!({"name": "v", "query": "SELECT 1", "columns": []}),
+                "does not have",
+            ),
+            (
+                ResourceKind::Tables,
+                json!({"name": "t", "columns": [{"name": "a", "type": "int); DROP TABLE x"}]}),
+                "does not exist",
+            ),
+            (
+                ResourceKind::Sources,
+                json!({"name": "s", "with": {"a = 'b') --": 1}}),
+                "not a valid option name",
+            ),
             (ResourceKind::Sources, json!({"name": "s", "encode": "json ()"}), "no encoding"),
         ] {
             let error = sql(family, body).unwrap_err();
             assert!(error.contains(part), "{error}");
         }
-        assert_eq!(ResourceKind::parse("nothing").unwrap_err().status.unwrap(), StatusCode::NOT_FOUND);
+        assert_eq!(
+            ResourceKind::parse("nothing").unwrap_err().status.unwrap(),
+            StatusCode::NOT_FOUND
+        );
     }
 }

@@ -65,14 +65,24 @@ impl ResourceKind {
     /// A body that creates one.
     pub(crate) fn example(self) -> serde_json::Value {
         match self {
-            ResourceKind::Sources => json!({"name": "ticks", "columns": [{"name": "n", "type": "int"}], "with": {"connector": "datagen"}}),
+            ResourceKind::Sources => {
+                json!({"name": "ticks", "columns": [{"name": "n", "type": "int"}], "with": {"connector": "datagen"}})
+            }
             ResourceKind::Tables => {
                 json!({"name": "orders", "columns": [{"name": "id", "type": "int"}, {"name": "shop", "type": "text"}], "primary_key": ["id"]})
             }
-            ResourceKind::Views => json!({"name": "totals", "query": "SELECT shop, count(id) FROM orders GROUP BY shop"}),
-            ResourceKind::Sinks => json!({"name": "discarded", "from": "totals", "with": {"connector": "blackhole"}}),
-            ResourceKind::Indexes => json!({"name": "orders_by_shop", "from": "orders", "key": ["shop"]}),
-            ResourceKind::Subscriptions => json!({"name": "totals_feed", "from": "totals", "with": {"retention": "1 day"}}),
+            ResourceKind::Views => {
+                json!({"name": "totals", "query": "SELECT shop, count(id) FROM orders GROUP BY shop"})
+            }
+            ResourceKind::Sinks => {
+                json!({"name": "discarded", "from": "totals", "with": {"connector": "blackhole"}})
+            }
+            ResourceKind::Indexes => {
+                json!({"name": "orders_by_shop", "from": "orders", "key": ["shop"]})
+            }
+            ResourceKind::Subscriptions => {
+                json!({"name": "totals_feed", "from": "totals", "with": {"retention": "1 day"}})
+            }
         }
     }
 
@@ -152,7 +162,9 @@ impl HealthResource {
             lag_ms: health.lag_ms,
             target_ms: health.target_ms,
             reason: problem.map(|problem| problem.reason.code),
-            at_fault: problem.and_then(|problem| catalog.relations.get(&problem.object)).map(|object| relation_label(object)),
+            at_fault: problem
+                .and_then(|problem| catalog.relations.get(&problem.object))
+                .map(|object| relation_label(object)),
             since_ms: problem.map(|problem| problem.since_ms),
             cause: problem.map(|problem| problem.cause(catalog, user)),
             remedy: problem.map(|problem| problem.reason.remedy),
@@ -167,7 +179,13 @@ struct DescribedColumn {
     nullable: bool,
 }
 
-fn describe(app: &HttpState, request: &HttpRequest, catalog: &Catalog, relation: &Relation, report: &HealthReport) -> RelationResource {
+fn describe(
+    app: &HttpState,
+    request: &HttpRequest,
+    catalog: &Catalog,
+    relation: &Relation,
+    report: &HealthReport,
+) -> RelationResource {
     let seen = relation.columns.iter().filter(|c| !c.hidden);
     let key = relation.key.iter().map(|&i| &relation.columns[i]).filter(|c| !c.hidden);
     let job = catalog.jobs.get(&relation.id.into());
@@ -177,7 +195,10 @@ fn describe(app: &HttpState, request: &HttpRequest, catalog: &Catalog, relation:
         Some(JobStatus::Running) => (Some("running"), None),
         Some(JobStatus::Quarantined { reason }) => {
             let is_visible = catalog.may_see_failure(&user(request), relation.id);
-            (Some("quarantined"), Some(if is_visible { reason.as_str() } else { HIDDEN }.to_owned()))
+            (
+                Some("quarantined"),
+                Some(if is_visible { reason.as_str() } else { HIDDEN }.to_owned()),
+            )
         }
     };
     let frontier = job.and_then(|job| app.frontend.frontiers().jobs.get(&job.id).copied());
@@ -186,10 +207,21 @@ fn describe(app: &HttpState, request: &HttpRequest, catalog: &Catalog, relation:
         schema: relation.schema_name.clone(),
         name: relation.name.clone(),
         kind: relation.kind.name(),
-        columns: seen.map(|c| DescribedColumn { name: c.name.clone(), r#type: c.type_name(), nullable: !c.is_required() }).collect(),
+        columns: seen
+            .map(|c| DescribedColumn {
+                name: c.name.clone(),
+                r#type: c.type_name(),
+                nullable: !c.is_required(),
+            })
+            .collect(),
         key: key.map(|c| c.name.clone()).collect(),
         append_only: relation.append_only,
-        depends_on: relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).map(|r| r.name.clone()).collect(),
+        depends_on: relation
+            .depends_on
+            .iter()
+            .filter_map(|id| catalog.relations.get(id))
+            .map(|r| r.name.clone())
+            .collect(),
         definition: eddyline_session::redacted_definition(relation),
         created_ms: relation.created_ms,
         status,
@@ -199,18 +231,28 @@ fn describe(app: &HttpState, request: &HttpRequest, catalog: &Catalog, relation:
         visible_epoch_str: frontier.map(|f| f.collected.to_string()),
         durable_epoch_str: frontier.map(|f| f.committed.to_string()),
         notices: Vec::new(),
-        health: report.get(&relation.id).map(|health| HealthResource::of(health, catalog, &user(request))),
+        health: report
+            .get(&relation.id)
+            .map(|health| HealthResource::of(health, catalog, &user(request))),
     }
 }
 
 /// `GET /v1/{family}`
 #[utoipa::path(get, path = "/v1/{views|tables|sources|sinks|indexes|subscriptions}", operation_id = "list*s", summary = "List *s", description = "", responses((status = 200, description = "The relations, keyed by the collection name", body = HashMap<String, Vec<RelationResource>>)))]
-pub(crate) async fn list(request: HttpRequest, path: web::Path<String>, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn list(
+    request: HttpRequest,
+    path: web::Path<String>,
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
     let family = ResourceKind::parse(&path)?;
     let catalog = app.catalog(&request);
     let report = app.frontend.health().await;
-    let all: Vec<RelationResource> =
-        catalog.relations.values().filter(|r| family.holds(r.kind)).map(|r| describe(&app, &request, &catalog, r, &report)).collect();
+    let all: Vec<RelationResource> = catalog
+        .relations
+        .values()
+        .filter(|r| family.holds(r.kind))
+        .map(|r| describe(&app, &request, &catalog, r, &report))
+        .collect();
     Ok(HttpResponse::Ok().json(json!({ path.as_str(): all })))
 }
 
@@ -221,13 +263,23 @@ fn find_any<'c>(catalog: &'c Catalog, name: &str) -> Option<&'c std::sync::Arc<R
 }
 
 /// The relation of `/v1/{family}/{name}`.
-fn find_in(catalog: &Catalog, family: ResourceKind, name: &str) -> Result<std::sync::Arc<Relation>, HttpError> {
+fn find_in(
+    catalog: &Catalog,
+    family: ResourceKind,
+    name: &str,
+) -> Result<std::sync::Arc<Relation>, HttpError> {
     let relation = find(catalog, name)?;
     if family.holds(relation.kind) {
         return Ok(relation);
     }
-    let error = Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{name}\" is not {}", family.with_article()));
-    Err(HttpError { status: Some(StatusCode::NOT_FOUND), ..error.with_detail(format!("It is a {}.", relation.kind.name())).into() })
+    let error = Error::user(
+        SqlState::WRONG_OBJECT_TYPE,
+        format!("\"{name}\" is not {}", family.with_article()),
+    );
+    Err(HttpError {
+        status: Some(StatusCode::NOT_FOUND),
+        ..error.with_detail(format!("It is a {}.", relation.kind.name())).into()
+    })
 }
 
 /// `GET /v1/{family}/{name}`
@@ -243,7 +295,13 @@ pub(crate) async fn get(
         Some(relation) if family.holds(relation.kind) => relation.clone(),
         _ => find_in(&catalog, family, &path.1)?,
     };
-    Ok(HttpResponse::Ok().json(describe(&app, &request, &catalog, &relation, &*app.frontend.health().await)))
+    Ok(HttpResponse::Ok().json(describe(
+        &app,
+        &request,
+        &catalog,
+        &relation,
+        &*app.frontend.health().await,
+    )))
 }
 
 /// `DELETE /v1/{family}/{name}?cascade=true`
@@ -260,7 +318,11 @@ pub(crate) async fn delete(
     let relation = find_in(&app.catalog(&request), family, &path.1)?;
     check_precondition(&request, true)?;
     let name = RelationName::parse(&path.1).quoted();
-    let sql = format!("DROP {} {name}{}", relation.kind.name().to_uppercase(), if cascade { " CASCADE" } else { "" });
+    let sql = format!(
+        "DROP {} {name}{}",
+        relation.kind.name().to_uppercase(),
+        if cascade { " CASCADE" } else { "" }
+    );
     execute(&app, &request, sql, 0, vec![]).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -268,7 +330,9 @@ pub(crate) async fn delete(
 /// A definition has no `ETag`, so only `*` matches one that exists.
 fn check_precondition(request: &HttpRequest, exists: bool) -> Result<(), HttpError> {
     let matches = |header| request.headers().get(header).map(|tags| tags == "*" && exists);
-    if matches(actix_web::http::header::IF_MATCH) == Some(false) || matches(actix_web::http::header::IF_NONE_MATCH) == Some(true) {
+    if matches(actix_web::http::header::IF_MATCH) == Some(false)
+        || matches(actix_web::http::header::IF_NONE_MATCH) == Some(true)
+    {
         let refusal = HttpError::bad_request("the request's precondition does not hold");
         return Err(HttpError { status: Some(StatusCode::PRECONDITION_FAILED), ..refusal });
     }
@@ -276,10 +340,19 @@ fn check_precondition(request: &HttpRequest, exists: bool) -> Result<(), HttpErr
 }
 
 /// A relation after a statement.
-async fn changed(app: &HttpState, request: &HttpRequest, name: &str, notices: Vec<Notice>) -> serde_json::Value {
-    let (catalog, notices) = (app.catalog(request), notices.into_iter().map(NoticeOfResult::from).collect());
+async fn changed(
+    app: &HttpState,
+    request: &HttpRequest,
+    name: &str,
+    notices: Vec<Notice>,
+) -> serde_json::Value {
+    let (catalog, notices) =
+        (app.catalog(request), notices.into_iter().map(NoticeOfResult::from).collect());
     match find_any(&catalog, name) {
-        Some(relation) => json!(RelationResource { notices, ..describe(app, request, &catalog, relation, &*app.frontend.health().await) }),
+        Some(relation) => json!(RelationResource {
+            notices,
+            ..describe(app, request, &catalog, relation, &*app.frontend.health().await)
+        }),
         // Dropped concurrently.
         None => json!({ "name": name }),
     }
@@ -295,7 +368,9 @@ pub(crate) async fn replace(
 ) -> Result<HttpResponse, HttpError> {
     let family = ResourceKind::parse(&path.0)?;
     let mut creation: Creation = query::body(&app.body(&request, payload).await?)?;
-    if !creation.name.is_empty() && RelationName::parse(&creation.name) != RelationName::parse(&path.1) {
+    if !creation.name.is_empty()
+        && RelationName::parse(&creation.name) != RelationName::parse(&path.1)
+    {
         return Err(HttpError::bad_request("the body has another name than the path"));
     }
     creation.name.clone_from(&path.1);
@@ -303,13 +378,15 @@ pub(crate) async fn replace(
     check_precondition(&request, exists)?;
     let (sql, begins) = creation.sql(family, true)?;
     let notices = execute(&app, &request, sql, begins, change_settings(&request)?).await?;
-    Ok(HttpResponse::build(if exists { StatusCode::OK } else { StatusCode::CREATED }).json(changed(&app, &request, &path.1, notices).await))
+    Ok(HttpResponse::build(if exists { StatusCode::OK } else { StatusCode::CREATED })
+        .json(changed(&app, &request, &path.1, notices).await))
 }
 
 fn change_settings(request: &HttpRequest) -> Result<Vec<(String, String)>, HttpError> {
     const SETTING: &str = "allow_state_loss";
     let mut parameters = query::pairs(&crate::database::other_parameters(request))?;
-    let setting = query::take_flag(&mut parameters, SETTING)?.then(|| (SETTING.to_owned(), "on".to_owned()));
+    let setting =
+        query::take_flag(&mut parameters, SETTING)?.then(|| (SETTING.to_owned(), "on".to_owned()));
     query::none_left(&parameters).map(|()| Vec::from_iter(setting))
 }
 
@@ -336,7 +413,8 @@ pub(crate) async fn alter(
         session.end_text().await?;
         Ok(notices)
     });
-    let name = format!("{}.{}", relation.schema_name, alteration.name.as_ref().unwrap_or(&relation.name));
+    let name =
+        format!("{}.{}", relation.schema_name, alteration.name.as_ref().unwrap_or(&relation.name));
     Ok(HttpResponse::Ok().json(changed(&app, &request, &name, notices.await?).await))
 }
 
@@ -353,13 +431,20 @@ pub(crate) async fn create(
     let creation: Creation = query::body(&app.body(&request, payload).await?)?;
     let (sql, begins) = creation.sql(family, false)?;
     let in_background = family == ResourceKind::Views && prefer::has(&request, prefer::ASYNC);
-    let settings = if in_background { vec![("background_ddl".to_owned(), "on".to_owned())] } else { vec![] };
+    let settings =
+        if in_background { vec![("background_ddl".to_owned(), "on".to_owned())] } else { vec![] };
     let notices = execute(&app, &request, sql, begins, settings).await?;
-    let location = crate::database::url(&request, &format!("/v1/{path}/{}", query::encoded(&creation.name)));
-    let mut response = if in_background { HttpResponse::Accepted() } else { HttpResponse::Created() };
+    let location =
+        crate::database::url(&request, &format!("/v1/{path}/{}", query::encoded(&creation.name)));
+    let mut response =
+        if in_background { HttpResponse::Accepted() } else { HttpResponse::Created() };
     response.insert_header(("location", location));
     let is_short = prefer::has(&request, prefer::MINIMAL);
-    let mut response = if is_short { response.finish() } else { response.json(changed(&app, &request, &creation.name, notices).await) };
+    let mut response = if is_short {
+        response.finish()
+    } else {
+        response.json(changed(&app, &request, &creation.name, notices).await)
+    };
     for (preference, is_followed) in [(prefer::ASYNC, in_background), (prefer::MINIMAL, is_short)] {
         if is_followed {
             prefer::applied(&mut response, preference);

@@ -1,13 +1,19 @@
 //! The route table and request metrics.
 
 use crate::failure::HttpError;
-use crate::{changes, console, deploy, ingest, openapi, prometheus, resources, rows, sql, status, tickets, upload, webhooks};
+use crate::{
+    changes, console, deploy, ingest, openapi, prometheus, resources, rows, sql, status, tickets,
+    upload, webhooks,
+};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{ALLOW, HeaderValue, UPGRADE, VARY};
 use actix_web::http::{ConnectionType, Method, StatusCode, Version};
 use actix_web::middleware::Next;
-use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, Resource, Responder, ResponseError, Route, guard, web};
+use actix_web::{
+    FromRequest, Handler, HttpRequest, HttpResponse, Resource, Responder, ResponseError, Route,
+    guard, web,
+};
 use eddyline_env::clock;
 use eddyline_types::Error;
 
@@ -40,7 +46,11 @@ pub(crate) fn configure(config: &mut web::ServiceConfig) {
         .service(post("/v1/tickets", tickets::post))
         .service(post("/v1/tables/{name}/file", upload::post))
         .service(post("/v1/webhooks/{table}", webhooks::post))
-        .service(read("/v1/tables/{name}/rows", rows::get).route(web::post().to(ingest::post)).default_service(others("GET, HEAD, POST")))
+        .service(
+            read("/v1/tables/{name}/rows", rows::get)
+                .route(web::post().to(ingest::post))
+                .default_service(others("GET, HEAD, POST")),
+        )
         .service(post("/v1/tables/{name}/lookup", rows::lookup))
         .service(
             relation("/v1/{family}/{name}")
@@ -48,13 +58,21 @@ pub(crate) fn configure(config: &mut web::ServiceConfig) {
                 .route(web::put().to(resources::replace))
                 .default_service(others("GET, HEAD, PUT, PATCH, DELETE")),
         )
-        .service(relation("/v1/{family}/{name}").default_service(others("GET, HEAD, PATCH, DELETE")))
-        .service(read("/v1/{family}", resources::list).route(web::post().to(resources::create)).default_service(others("GET, HEAD, POST")));
+        .service(
+            relation("/v1/{family}/{name}").default_service(others("GET, HEAD, PATCH, DELETE")),
+        )
+        .service(
+            read("/v1/{family}", resources::list)
+                .route(web::post().to(resources::create))
+                .default_service(others("GET, HEAD, POST")),
+        );
 }
 
 /// The methods that every kind of relation has.
 fn relation(path: &'static str) -> Resource {
-    read(path, resources::get).route(web::patch().to(resources::alter)).route(web::delete().to(resources::delete))
+    read(path, resources::get)
+        .route(web::patch().to(resources::alter))
+        .route(web::delete().to(resources::delete))
 }
 
 fn is_replaceable(request: &guard::GuardContext<'_>) -> bool {
@@ -68,7 +86,10 @@ where
     Args: FromRequest + 'static,
     F::Output: Responder + 'static,
 {
-    web::resource(path).route(web::get().to(handler.clone())).route(web::head().to(handler)).default_service(others("GET, HEAD"))
+    web::resource(path)
+        .route(web::get().to(handler.clone()))
+        .route(web::head().to(handler))
+        .default_service(others("GET, HEAD"))
 }
 
 /// A POST route.
@@ -87,8 +108,13 @@ fn others(allowed: &'static str) -> Route {
         let mut response = match *request.method() {
             Method::OPTIONS => HttpResponse::NoContent().finish(),
             _ => {
-                let error = Error::unsupported(format!("{} does not take {}", request.path(), request.method()));
-                HttpError { status: Some(StatusCode::METHOD_NOT_ALLOWED), ..error.into() }.error_response()
+                let error = Error::unsupported(format!(
+                    "{} does not take {}",
+                    request.path(),
+                    request.method()
+                ));
+                HttpError { status: Some(StatusCode::METHOD_NOT_ALLOWED), ..error.into() }
+                    .error_response()
             }
         };
         response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
@@ -107,10 +133,18 @@ pub(crate) async fn frame(
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, actix_web::Error> {
     // actix does not use chunked encoding in response to a WebSocket request either.
-    let is_socket = request.headers().get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
-    let (is_head, has_no_chunks) = (request.method() == Method::HEAD, request.version() < Version::HTTP_11 || is_socket);
+    let is_socket = request
+        .headers()
+        .get(UPGRADE)
+        .is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    let (is_head, has_no_chunks) =
+        (request.method() == Method::HEAD, request.version() < Version::HTTP_11 || is_socket);
     Ok(next.call(request).await?.map_body(|head, body| {
-        if !head.headers().get_all(VARY).any(|value| value.as_bytes().eq_ignore_ascii_case(b"accept-encoding")) {
+        if !head
+            .headers()
+            .get_all(VARY)
+            .any(|value| value.as_bytes().eq_ignore_ascii_case(b"accept-encoding"))
+        {
             head.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
         }
         let is_streamed = body.size() == BodySize::Stream;
@@ -133,7 +167,8 @@ pub(crate) async fn observe(
     let status = response.status().as_u16().to_string();
     let seconds = (clock::monotonic_nanos() - start) as f64 / 1e9;
     metrics::histogram!("eddyline_http_request_seconds", "path" => path.clone()).record(seconds);
-    metrics::counter!("eddyline_http_requests_total", "path" => path, "status" => status).increment(1);
+    metrics::counter!("eddyline_http_requests_total", "path" => path, "status" => status)
+        .increment(1);
     Ok(response)
 }
 
@@ -146,7 +181,10 @@ mod tests {
     /// Paths that need no engine behind them.
     #[tokio::test]
     async fn paths_and_methods() {
-        let app = WebApp::new().wrap(middleware::from_fn(observe)).configure(configure).default_service(web::to(unknown));
+        let app = WebApp::new()
+            .wrap(middleware::from_fn(observe))
+            .configure(configure)
+            .default_service(web::to(unknown));
         let app = init_service(app).await;
         for (path, status) in [
             ("/", 200),
@@ -170,12 +208,22 @@ mod tests {
             (Method::PUT, "/v1/tables", 405, Some("GET, HEAD, POST")),
             (Method::GET, "/v1/sql", 405, Some("POST")),
         ] {
-            let response = call_service(&app, TestRequest::with_uri(path).method(method).to_request()).await;
+            let response =
+                call_service(&app, TestRequest::with_uri(path).method(method).to_request()).await;
             let said = response.headers().get(ALLOW).and_then(|v| v.to_str().ok());
             assert_eq!((response.status().as_u16(), said), (status, allowed), "{path}");
         }
-        let api: serde_json::Value = read_body_json(call_service(&app, TestRequest::get().uri("/openapi.json").to_request()).await).await;
-        for path in ["/v1/sql", "/v1/views/{name}/lookup", "/v1/tables/{name}/rows", "/v1/views", "/v1/graph"] {
+        let api: serde_json::Value = read_body_json(
+            call_service(&app, TestRequest::get().uri("/openapi.json").to_request()).await,
+        )
+        .await;
+        for path in [
+            "/v1/sql",
+            "/v1/views/{name}/lookup",
+            "/v1/tables/{name}/rows",
+            "/v1/views",
+            "/v1/graph",
+        ] {
             assert!(api["paths"][path].is_object(), "{path} is described");
         }
     }

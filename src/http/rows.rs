@@ -4,7 +4,9 @@ use crate::app::HttpState;
 use crate::body::undefined;
 use crate::etag::RelationEtag;
 use crate::failure::HttpError;
-use crate::format::{JsonResponse, JsonRowLayout, ResponseFormat, epoch_members, notices_member, result_json, stream};
+use crate::format::{
+    JsonResponse, JsonRowLayout, ResponseFormat, epoch_members, notices_member, result_json, stream,
+};
 use crate::openapi::StatementResult;
 use crate::page::{NextPage, PageRequest};
 use crate::query::{self, RelationName, ident};
@@ -30,10 +32,9 @@ const MAX_KEYS: usize = 1000;
 /// The relation of a path.
 pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, HttpError> {
     let RelationName { schema, name: relation } = RelationName::parse(name);
-    catalog
-        .find(&schema, &relation)
-        .cloned()
-        .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist")).into())
+    catalog.find(&schema, &relation).cloned().ok_or_else(|| {
+        Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist")).into()
+    })
 }
 
 /// `GET /v1/views/{name}/rows?col=value&n[gt]=5&order=-n&columns=a,b&limit=10`; `after` selects the next page.
@@ -47,7 +48,11 @@ pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, HttpE
     ("filter" = Option<HashMap<String, String>>, Query, description = "column=value, or column[comparison]=value with eq, ne, lt, lte, gt, gte, like, ilike, in (a,b), is (null, not_null, true, false)"),
     ("If-None-Match" = Option<String>, Header, description = "`ETag` of the rows that the client has")
 ), responses((status = 200, description = "The rows", content((StatementResult = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream"))), (status = 304, description = "Not modified")))]
-pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn get(
+    request: HttpRequest,
+    path: web::Path<String>,
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
     let format = ResponseFormat::of(&request)?;
     let name = RelationName::parse(&path);
     let relation = find(&app.catalog(&request), &path)?;
@@ -60,7 +65,11 @@ pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web:
     {
         return Ok(answer);
     }
-    let mut page = PageRequest::new(&relation, &crate::database::other_parameters(&request), format == ResponseFormat::Json)?;
+    let mut page = PageRequest::new(
+        &relation,
+        &crate::database::other_parameters(&request),
+        format == ResponseFormat::Json,
+    )?;
     let slot = app.admit().await?;
     let mut session = app.session(&request, None, vec![])?;
     if format == ResponseFormat::Json {
@@ -69,7 +78,8 @@ pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web:
             let _slot = slot;
             loop {
                 let (sql, parameters) = page.statement(&name);
-                let (outcome, next) = page.take(run::one(&mut session, &sql, &parameters).await?)?;
+                let (outcome, next) =
+                    page.take(run::one(&mut session, &sql, &parameters).await?)?;
                 let epoch = outcome.epoch;
                 let mut answer = JsonResponse::new(session.account());
                 result_json(outcome, page.shape, max_bytes, &mut answer).await?;
@@ -106,7 +116,10 @@ pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web:
 
 /// The `Link` header for the next page.
 fn link(request: &HttpRequest, next: &str) -> Option<HeaderValue> {
-    let others = request.query_string().split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("after="));
+    let others = request
+        .query_string()
+        .split('&')
+        .filter(|pair| !pair.is_empty() && !pair.starts_with("after="));
     let query: Vec<&str> = others.collect();
     let query = if query.is_empty() { String::new() } else { format!("{}&", query.join("&")) };
     HeaderValue::from_str(&format!("<{}?{query}after={next}>; rel=\"next\"", request.path())).ok()
@@ -141,13 +154,17 @@ pub(crate) async fn lookup(
     let answer = app.work(async move {
         let _slot = slot;
         let mut outcome = run::one(&mut session, &sql, &lookup.parameters).await?;
-        let schema = outcome.schema.clone().ok_or_else(|| Error::internal("a lookup returned no columns"))?;
+        let schema = outcome
+            .schema
+            .clone()
+            .ok_or_else(|| Error::internal("a lookup returned no columns"))?;
         let width = lookup.width;
         let visible: Vec<usize> = (width..schema.fields().len()).collect();
         let mut found: HashMap<Vec<Vec<u8>>, Vec<u8>> = HashMap::new();
         while let Some(batch) = outcome.rows.next().await {
             let batch = batch?;
-            let keys: Vec<TextColumn> = batch.columns()[..width].iter().map(|c| TextColumn::new(c.as_ref())).collect();
+            let keys: Vec<TextColumn> =
+                batch.columns()[..width].iter().map(|c| TextColumn::new(c.as_ref())).collect();
             let shown = batch.project(&visible).map_err(Error::from)?;
             let rows = JsonRows::new(&shown);
             for row in 0..batch.num_rows() {
@@ -158,7 +175,8 @@ pub(crate) async fn lookup(
             }
         }
         let shown = Arc::new(schema.project(&visible).map_err(Error::from)?);
-        let mut out = format!("{{\"columns\":{},\"rows\":[", json_rows::columns(&shown)).into_bytes();
+        let mut out =
+            format!("{{\"columns\":{},\"rows\":[", json_rows::columns(&shown)).into_bytes();
         for (i, key) in lookup.keys.iter().enumerate() {
             if i > 0 {
                 out.push(b',');
@@ -177,14 +195,24 @@ fn positions(relation: &Relation, names: Option<&[String]>) -> Result<Vec<usize>
     let seen = relation.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
     let seen: Vec<(usize, &str)> = seen.map(|(i, column)| (i, column.name.as_str())).collect();
     let Some(names) = names else { return Ok(seen.into_iter().map(|(i, _)| i).collect()) };
-    let place = |name: &String| seen.iter().find(|(_, n)| n == name).map(|(i, _)| *i).ok_or_else(|| undefined(relation, name).into());
+    let place = |name: &String| {
+        seen.iter()
+            .find(|(_, n)| n == name)
+            .map(|(i, _)| *i)
+            .ok_or_else(|| undefined(relation, name).into())
+    };
     names.iter().map(place).collect()
 }
 
 /// A key column's values in its type.
-fn key_values(relation: &Relation, at: usize, texts: &[Option<&str>]) -> Result<ArrayRef, HttpError> {
+fn key_values(
+    relation: &Relation,
+    at: usize,
+    texts: &[Option<&str>],
+) -> Result<ArrayRef, HttpError> {
     let column = &relation.columns[relation.key[at]];
-    Ok(parse_column(&column.data_type, texts).map_err(|e| e.context(format_args!("key column \"{}\"", column.name)))?)
+    Ok(parse_column(&column.data_type, texts)
+        .map_err(|e| e.context(format_args!("key column \"{}\"", column.name)))?)
 }
 
 /// Looks up all keys in one read. The relation must be stored by its key.
@@ -198,8 +226,13 @@ async fn find_all(
     let columns = positions(&relation, asked.columns.as_deref())?;
     let mut key = vec![];
     for at in 0..relation.key.len() {
-        let texts: Vec<Option<String>> = asked.keys.iter().map(|given| query::scalar_text(&given[at])).collect();
-        key.push(key_values(&relation, at, &texts.iter().map(Option::as_deref).collect::<Vec<_>>())?);
+        let texts: Vec<Option<String>> =
+            asked.keys.iter().map(|given| query::scalar_text(&given[at])).collect();
+        key.push(key_values(
+            &relation,
+            at,
+            &texts.iter().map(Option::as_deref).collect::<Vec<_>>(),
+        )?);
     }
     let count = asked.keys.len();
     let slot = app.admit().await?;
@@ -207,9 +240,12 @@ async fn find_all(
     let answer = app.work(async move {
         let _slot = slot;
         let found = session.lookup(&relation, &key, &columns).await?;
-        let found = found.ok_or_else(|| Error::internal("storage key does not match the relation's key"))?;
+        let found = found
+            .ok_or_else(|| Error::internal("storage key does not match the relation's key"))?;
         let rows = JsonRows::new(&found.rows);
-        let mut out = format!("{{\"columns\":{},\"rows\":[", json_rows::columns(found.rows.schema_ref())).into_bytes();
+        let mut out =
+            format!("{{\"columns\":{},\"rows\":[", json_rows::columns(found.rows.schema_ref()))
+                .into_bytes();
         let mut places = found.places.iter().enumerate().peekable();
         for place in 0..count {
             if place > 0 {
@@ -257,7 +293,9 @@ async fn find_one(
         let Some(found) = session.lookup(&relation, &key, &columns).await? else { return Ok(None) };
         let mut answer = JsonResponse::new(session.account());
         result_json(
-            StatementOutcome::batch(CommandTag::Rows("SELECT"), found.rows).at(found.epoch).with_notices(found.notices),
+            StatementOutcome::batch(CommandTag::Rows("SELECT"), found.rows)
+                .at(found.epoch)
+                .with_notices(found.notices),
             JsonRowLayout::Arrays,
             max_bytes,
             &mut answer,
@@ -274,9 +312,14 @@ async fn find_one(
 
 fn check_keys(relation: &Relation, asked: &LookupRequest) -> Result<(), HttpError> {
     if asked.keys.len() > MAX_KEYS {
-        return Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("more than {MAX_KEYS} keys in one lookup")).into());
+        return Err(Error::user(
+            SqlState::LIMIT_EXCEEDED,
+            format!("more than {MAX_KEYS} keys in one lookup"),
+        )
+        .into());
     }
-    let names: Vec<&str> = relation.key.iter().map(|c| relation.columns[*c].name.as_str()).collect();
+    let names: Vec<&str> =
+        relation.key.iter().map(|c| relation.columns[*c].name.as_str()).collect();
     match asked.keys.iter().position(|given| given.len() != names.len()) {
         None => Ok(()),
         Some(n) => Err(HttpError::bad_request(format!(
@@ -303,7 +346,10 @@ impl LookupQuery {
     fn new(relation: &Relation, asked: &LookupRequest) -> Result<Self, HttpError> {
         let key: Vec<_> = relation.key.iter().map(|&i| &relation.columns[i]).collect();
         if key.is_empty() || key.iter().any(|c| c.hidden) {
-            let error = Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" has no key of its own columns to look up", relation.name));
+            let error = Error::user(
+                SqlState::WRONG_OBJECT_TYPE,
+                format!("\"{}\" has no key of its own columns to look up", relation.name),
+            );
             return Err(error.with_hint("Use .../rows with filters.").into());
         }
         check_keys(relation, asked)?;
@@ -316,12 +362,14 @@ impl LookupQuery {
                 texts.push(query::scalar_text(&given[at]));
             }
             let refs: Vec<Option<&str>> = texts.iter().map(Option::as_deref).collect();
-            let array = parse_column(&column.data_type, &refs).map_err(|e| e.context(format_args!("key column \"{}\"", column.name)))?;
+            let array = parse_column(&column.data_type, &refs)
+                .map_err(|e| e.context(format_args!("key column \"{}\"", column.name)))?;
             let shown = TextColumn::new(array.as_ref());
             let mut distinct = std::collections::BTreeSet::new();
             for (n, text) in texts.into_iter().enumerate() {
                 // NULL matches no row, so encode it as invalid UTF-8.
-                let canonical = if text.is_some() { shown.text(n).into_bytes() } else { vec![0xff] };
+                let canonical =
+                    if text.is_some() { shown.text(n).into_bytes() } else { vec![0xff] };
                 if text.is_some() {
                     distinct.insert(shown.text(n));
                 }
@@ -330,7 +378,13 @@ impl LookupQuery {
             values.push(distinct.len());
             parameters.extend(distinct.into_iter().map(Some));
         }
-        Ok(LookupQuery { key_columns: key.iter().map(|c| c.name.clone()).collect(), width, keys, values, parameters })
+        Ok(LookupQuery {
+            key_columns: key.iter().map(|c| c.name.clone()).collect(),
+            width,
+            keys,
+            values,
+            parameters,
+        })
     }
 
     /// A query with one list of values per key column. For a composite key it returns a superset, which is filtered afterwards.
@@ -341,17 +395,32 @@ impl LookupQuery {
             .iter()
             .zip(&self.values)
             .map(|(column, count)| {
-                let places: Vec<String> = (next + 1..=next + count).map(|i| format!("${i}")).collect();
+                let places: Vec<String> =
+                    (next + 1..=next + count).map(|i| format!("${i}")).collect();
                 next += count;
-                if places.is_empty() { "false".to_owned() } else { format!("{} IN ({})", ident(column), places.join(", ")) }
+                if places.is_empty() {
+                    "false".to_owned()
+                } else {
+                    format!("{} IN ({})", ident(column), places.join(", "))
+                }
             })
             .collect();
-        let keys: Vec<String> = self.key_columns.iter().enumerate().map(|(i, c)| format!("{} AS \"key {i}\"", ident(c))).collect();
+        let keys: Vec<String> = self
+            .key_columns
+            .iter()
+            .enumerate()
+            .map(|(i, c)| format!("{} AS \"key {i}\"", ident(c)))
+            .collect();
         let shown = match columns {
             None => "*".to_owned(),
             Some(list) => list.iter().map(|c| ident(c)).collect::<Vec<_>>().join(", "),
         };
-        format!("SELECT {}, {shown} FROM {} WHERE {}", keys.join(", "), name.quoted(), conditions.join(" AND "))
+        format!(
+            "SELECT {}, {shown} FROM {} WHERE {}",
+            keys.join(", "),
+            name.quoted(),
+            conditions.join(" AND ")
+        )
     }
 }
 
@@ -374,8 +443,8 @@ pub(crate) async fn objects(
             Ok(answer)
         })
         .await?;
-    let mut value: Value =
-        serde_json::from_slice(body.as_ref()).map_err(|e| Error::internal(format!("could not parse generated JSON: {e}")))?;
+    let mut value: Value = serde_json::from_slice(body.as_ref())
+        .map_err(|e| Error::internal(format!("could not parse generated JSON: {e}")))?;
     match value["rows"].take() {
         Value::Array(rows) => Ok(rows.into_iter().map(crate::format::with_epoch_strings).collect()),
         _ => Ok(vec![json!({})]),
@@ -394,7 +463,11 @@ pub(crate) mod tests {
             schema_name: "public".into(),
             name: "v".into(),
             kind: RelationKind::MaterializedView,
-            columns: vec![ColumnDef::new("a", DataType::Int32), ColumnDef::new("b", DataType::Utf8), ColumnDef::new("n", DataType::Int64)],
+            columns: vec![
+                ColumnDef::new("a", DataType::Int32),
+                ColumnDef::new("b", DataType::Utf8),
+                ColumnDef::new("n", DataType::Int64),
+            ],
             key: vec![0, 1],
             append_only: false,
             spec: None,
@@ -417,19 +490,32 @@ pub(crate) mod tests {
 
     #[test]
     fn lookups_become_one_query() {
-        let asked =
-            LookupRequest { keys: vec![vec![json!("01"), json!("x")], vec![json!(2), json!(null)]], columns: Some(vec!["n".into()]) };
+        let asked = LookupRequest {
+            keys: vec![vec![json!("01"), json!("x")], vec![json!(2), json!(null)]],
+            columns: Some(vec!["n".into()]),
+        };
         let lookup = LookupQuery::new(&relation(), &asked).unwrap();
         assert_eq!(lookup.keys[0], [b"1".to_vec(), b"x".to_vec()]);
         assert_eq!(lookup.parameters, [Some("1".into()), Some("2".into()), Some("x".into())]);
         let wanted = "SELECT \"a\" AS \"key 0\", \"b\" AS \"key 1\", \"n\" FROM \"public\".\"v\" WHERE \"a\" IN ($1, $2) AND \"b\" IN ($3)";
         assert_eq!(lookup.sql(&RelationName::parse("v"), asked.columns.as_deref()), wanted);
         let short = LookupRequest { keys: vec![vec![json!(1)]], columns: None };
-        assert!(LookupQuery::new(&relation(), &short).err().unwrap().to_string().contains("(a, b)"));
+        assert!(
+            LookupQuery::new(&relation(), &short).err().unwrap().to_string().contains("(a, b)")
+        );
         let wrong = LookupRequest { keys: vec![vec![json!("one"), json!("x")]], columns: None };
-        assert!(LookupQuery::new(&relation(), &wrong).err().unwrap().to_string().contains("key column \"a\""));
+        assert!(
+            LookupQuery::new(&relation(), &wrong)
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("key column \"a\"")
+        );
         let mut hidden = relation();
         hidden.columns[0].hidden = true;
-        assert_eq!(LookupQuery::new(&hidden, &short).err().unwrap().error.sqlstate(), SqlState::WRONG_OBJECT_TYPE);
+        assert_eq!(
+            LookupQuery::new(&hidden, &short).err().unwrap().error.sqlstate(),
+            SqlState::WRONG_OBJECT_TYPE
+        );
     }
 }

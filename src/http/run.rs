@@ -3,7 +3,9 @@
 use crate::failure::HttpError;
 use crate::query::for_type;
 use arrow::array::ArrayRef;
-use eddyline_session::{PreparedStatement, Session, SessionStatement, StatementOutcome, unparsed_without_secrets};
+use eddyline_session::{
+    PreparedStatement, Session, SessionStatement, StatementOutcome, unparsed_without_secrets,
+};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, SqlState};
 
@@ -17,12 +19,19 @@ pub(crate) fn parse_one(session: &Session, sql: &str) -> Result<SessionStatement
     let mut statements = parse(session, sql)?;
     match statements.len() {
         1 => Ok(statements.remove(0)),
-        n => Err(HttpError::of(Error::user(SqlState::SYNTAX_ERROR, format!("expected one statement, found {n}")), sql)),
+        n => Err(HttpError::of(
+            Error::user(SqlState::SYNTAX_ERROR, format!("expected one statement, found {n}")),
+            sql,
+        )),
     }
 }
 
 /// Runs the one statement of a text.
-pub(crate) async fn one(session: &mut Session, sql: &str, parameters: &[Option<String>]) -> Result<StatementOutcome, HttpError> {
+pub(crate) async fn one(
+    session: &mut Session,
+    sql: &str,
+    parameters: &[Option<String>],
+) -> Result<StatementOutcome, HttpError> {
     if let Some(prepared) = session.shared_statement(sql) {
         return execute(session, &prepared, parameters).await;
     }
@@ -39,7 +48,8 @@ pub(crate) async fn statement_with(
     if let Some(prepared) = session.shared_statement(statement.text()) {
         return execute(session, &prepared, parameters).await;
     }
-    let prepared = session.prepare(statement, &[]).await.map_err(|e| HttpError::of(e, statement.text()))?;
+    let prepared =
+        session.prepare(statement, &[]).await.map_err(|e| HttpError::of(e, statement.text()))?;
     session.share_statement(&prepared);
     execute(session, &prepared, parameters).await
 }
@@ -60,7 +70,11 @@ async fn execute(
 }
 
 /// Parses parameters into the statement's types.
-fn bind(session: &Session, prepared: &PreparedStatement, parameters: &[Option<String>]) -> Result<Vec<ArrayRef>, Error> {
+fn bind(
+    session: &Session,
+    prepared: &PreparedStatement,
+    parameters: &[Option<String>],
+) -> Result<Vec<ArrayRef>, Error> {
     let wanted = prepared.parameters.len();
     if wanted != parameters.len() {
         return Err(Error::user(
@@ -71,7 +85,13 @@ fn bind(session: &Session, prepared: &PreparedStatement, parameters: &[Option<St
     let array = |(i, text): (usize, &Option<String>)| {
         let data_type = &session.client_type(&prepared.parameters[i]);
         let text = text.as_deref().map(|text| for_type(data_type, text));
-        parse_column(data_type, &[text.as_deref()]).map_err(|e| e.context(format_args!("parameter ${}", i + 1)))
+        parse_column(data_type, &[text.as_deref()])
+            .map_err(|e| e.context(format_args!("parameter ${}", i + 1)))
     };
-    session.text_settings().1.dates.order.scope(|| parameters.iter().enumerate().map(array).collect())
+    session
+        .text_settings()
+        .1
+        .dates
+        .order
+        .scope(|| parameters.iter().enumerate().map(array).collect())
 }

@@ -59,16 +59,37 @@ pub struct RestServer {
 }
 
 /// Starts a server with the usual limits. `hosts` and `origins`: see [`HttpServerOptions`]. Errors name the address.
-pub async fn serve(address: SocketAddr, frontend: Frontend, hosts: &[String], origins: &[String]) -> Result<RestServer> {
-    serve_with(address, frontend, HttpServerOptions { hosts: hosts.to_vec(), origins: origins.to_vec(), ..HttpServerOptions::default() })
-        .await
+pub async fn serve(
+    address: SocketAddr,
+    frontend: Frontend,
+    hosts: &[String],
+    origins: &[String],
+) -> Result<RestServer> {
+    serve_with(
+        address,
+        frontend,
+        HttpServerOptions {
+            hosts: hosts.to_vec(),
+            origins: origins.to_vec(),
+            ..HttpServerOptions::default()
+        },
+    )
+    .await
 }
 
 /// Starts a server on threads of its own.
-pub async fn serve_with(address: SocketAddr, frontend: Frontend, options: HttpServerOptions) -> Result<RestServer> {
+pub async fn serve_with(
+    address: SocketAddr,
+    frontend: Frontend,
+    options: HttpServerOptions,
+) -> Result<RestServer> {
     let failed = |e: std::io::Error| {
-        Error::new(ErrorKind::User, SqlState::IO_ERROR, format!("cannot listen for HTTP on {address}: {e}"))
-            .with_hint("Choose another address with --http-listen.")
+        Error::new(
+            ErrorKind::User,
+            SqlState::IO_ERROR,
+            format!("cannot listen for HTTP on {address}: {e}"),
+        )
+        .with_hint("Choose another address with --http-listen.")
     };
     let listener = TcpListener::bind(address).map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
@@ -90,19 +111,27 @@ pub async fn serve_with(address: SocketAddr, frontend: Frontend, options: HttpSe
         let _ = ending.send(());
     })
     .map_err(failed)?;
-    let handle = start.await.map_err(|_| Error::internal("the HTTP server's thread ended at its start"))?.map_err(failed)?;
+    let handle = start
+        .await
+        .map_err(|_| Error::internal("the HTTP server's thread ended at its start"))?
+        .map_err(failed)?;
     Ok(RestServer { address, handle, ended })
 }
 
-fn listen(listener: TcpListener, frontend: Frontend, options: HttpServerOptions) -> std::io::Result<actix_web::dev::Server> {
-    let tls = frontend.tls().map(|tls| tls.http_config()).transpose().map_err(std::io::Error::other)?;
+fn listen(
+    listener: TcpListener,
+    frontend: Frontend,
+    options: HttpServerOptions,
+) -> std::io::Result<actix_web::dev::Server> {
+    let tls =
+        frontend.tls().map(|tls| tls.http_config()).transpose().map_err(std::io::Error::other)?;
     let app = web::Data::new(HttpState::new(frontend, options.clone()));
     let factory = move || {
         WebApp::new()
             .app_data(app.clone())
-            .app_data(
-                web::PathConfig::default().error_handler(|e, _| HttpError::bad_request(format!("the path cannot be read: {e}")).into()),
-            )
+            .app_data(web::PathConfig::default().error_handler(|e, _| {
+                HttpError::bad_request(format!("the path cannot be read: {e}")).into()
+            }))
             .wrap(middleware::from_fn(auth::guard))
             .wrap(middleware::from_fn(origin::guard))
             .wrap(middleware::Compress::default())
@@ -137,7 +166,9 @@ impl RestServer {
     /// Stops listening, lets open requests finish for some seconds, and ends the threads.
     pub async fn stop(self) {
         let bound = Duration::from_secs(STOP_SECONDS + 2);
-        if clock::timeout(bound, self.handle.stop(true)).await.is_none() || clock::timeout(bound, self.ended).await.is_none() {
+        if clock::timeout(bound, self.handle.stop(true)).await.is_none()
+            || clock::timeout(bound, self.ended).await.is_none()
+        {
             tracing::warn!("the HTTP server did not end in time");
         }
     }

@@ -45,19 +45,33 @@ pub(crate) async fn post(
 ) -> Result<HttpResponse, HttpError> {
     let body = app.body(&request, payload).await?;
     if request.content_type().starts_with("multipart/") {
-        let refusal =
-            HttpError::bad_request("a multipart body is not supported").with_hint("Send the file as the body: curl --data-binary @file.");
-        return Err(HttpError { status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE), ..refusal });
+        let refusal = HttpError::bad_request("a multipart body is not supported")
+            .with_hint("Send the file as the body: curl --data-binary @file.");
+        return Err(HttpError {
+            status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE),
+            ..refusal
+        });
     }
     let mut options = query::pairs(&database::other_parameters(&request))?;
-    let mode = query::take(&mut options, "mode")?.map(|mode| serde_json::from_value(mode.into())).transpose();
-    let mode = mode.map_err(|_| HttpError::bad_request("parameter \"mode\" must be create, append or replace"))?.unwrap_or_default();
+    let mode = query::take(&mut options, "mode")?
+        .map(|mode| serde_json::from_value(mode.into()))
+        .transpose();
+    let mode = mode
+        .map_err(|_| {
+            HttpError::bad_request("parameter \"mode\" must be create, append or replace")
+        })?
+        .unwrap_or_default();
     let is_dry_run = query::take_flag(&mut options, "dry_run")?;
     let format = match query::take(&mut options, "format")? {
         Some(name) => encoding_of_name(&name).or(name.contains('.').then_some("csv")),
-        None => Some(encoding_of_name(&request.content_type().replace(['/', '-'], ".")).unwrap_or_else(|| format_of_content(&body))),
+        None => Some(
+            encoding_of_name(&request.content_type().replace(['/', '-'], "."))
+                .unwrap_or_else(|| format_of_content(&body)),
+        ),
     };
-    let format = format.ok_or_else(|| HttpError::bad_request("parameter \"format\" must be csv, json, parquet or avro"))?;
+    let format = format.ok_or_else(|| {
+        HttpError::bad_request("parameter \"format\" must be csv, json, parquet or avro")
+    })?;
     let (slot, max_bytes) = (app.admit().await?, app.options.max_json_bytes);
     let mut session = app.session(&request, None, vec![])?;
     let answer = app.work(async move {
@@ -79,7 +93,8 @@ fn format_of_content(content: &[u8]) -> &'static str {
     let (mut decoded, mut rest) = (Vec::new(), content);
     if let Ok(Some(mut transcoder)) = Transcoder::new(content, None) {
         while decoded.is_empty()
-            && let Ok(used @ 1..) = transcoder.step(&rest[..rest.len().min(SNIFFED_BYTES)], &mut decoded)
+            && let Ok(used @ 1..) =
+                transcoder.step(&rest[..rest.len().min(SNIFFED_BYTES)], &mut decoded)
         {
             rest = &rest[used..];
         }
@@ -119,38 +134,64 @@ async fn load(
     run::one(session, "BEGIN", &[]).await?;
     match mode {
         UploadMode::Create => {
-            run::one(session, &format!("CREATE TABLE {table} ({})", schema.column_list()), &[]).await?;
-            notices.insert(0, Notice::notice(format!("inferred columns: {}", schema.column_list())));
+            run::one(session, &format!("CREATE TABLE {table} ({})", schema.column_list()), &[])
+                .await?;
+            notices
+                .insert(0, Notice::notice(format!("inferred columns: {}", schema.column_list())));
         }
-        UploadMode::Replace if !is_dry_run => drop(run::one(session, &format!("DELETE FROM {table}"), &[]).await?),
+        UploadMode::Replace if !is_dry_run => {
+            drop(run::one(session, &format!("DELETE FROM {table}"), &[]).await?)
+        }
         UploadMode::Replace | UploadMode::Append => {}
     }
     let relation = find(&session.catalog(), name)?;
     let targets = target_columns(&relation, &schema)?;
-    let copy = format!("COPY {table} ({}) FROM STDIN", Vec::from_iter(targets.iter().map(|column| ident(&column.name))).join(", "));
-    let copy = session.run(&run::parse_one(session, &copy)?).await?.copy_in.ok_or_else(|| Error::internal("COPY asked for no rows"))?;
-    file.spec.columns = targets.into_iter().zip(schema.columns).map(|(target, (name, _))| ColumnDef { name, ..target }).collect();
-    file.defaults = eddyline_session::column_defaults(&session.catalog(), &relation.schema_name, &file.spec.columns);
+    let copy = format!(
+        "COPY {table} ({}) FROM STDIN",
+        Vec::from_iter(targets.iter().map(|column| ident(&column.name))).join(", ")
+    );
+    let copy = session
+        .run(&run::parse_one(session, &copy)?)
+        .await?
+        .copy_in
+        .ok_or_else(|| Error::internal("COPY asked for no rows"))?;
+    file.spec.columns = targets
+        .into_iter()
+        .zip(schema.columns)
+        .map(|(target, (name, _))| ColumnDef { name, ..target })
+        .collect();
+    file.defaults = eddyline_session::column_defaults(
+        &session.catalog(),
+        &relation.schema_name,
+        &file.spec.columns,
+    );
     let empty = RecordBatch::new_empty(schema_of(&file.spec.columns));
     let mut rows = file.rows();
     if is_dry_run {
         let first = rows.try_next().await?.unwrap_or(empty);
-        return Ok(
-            StatementOutcome::batch(CommandTag::Rows("SELECT"), first.slice(0, first.num_rows().min(PREVIEW_ROWS))).with_notices(notices)
-        );
+        return Ok(StatementOutcome::batch(
+            CommandTag::Rows("SELECT"),
+            first.slice(0, first.num_rows().min(PREVIEW_ROWS)),
+        )
+        .with_notices(notices));
     }
-    let (count, _) = session.copy_in(&copy, futures::stream::iter([Ok(empty)]).chain(rows).boxed()).await?;
+    let (count, _) =
+        session.copy_in(&copy, futures::stream::iter([Ok(empty)]).chain(rows).boxed()).await?;
     let epoch = run::one(session, "COMMIT", &[]).await?.epoch;
     Ok(StatementOutcome::done(CommandTag::Affected("COPY", count)).at(epoch).with_notices(notices))
 }
 
 /// The table's column for each of the file's. A file without names fills them in order.
 fn target_columns(table: &Relation, file: &InferredSchema) -> Result<Vec<ColumnDef>, Error> {
-    let columns = Vec::from_iter(table.columns.iter().filter(|column| !column.hidden && column.generated.is_none()));
+    let columns = Vec::from_iter(
+        table.columns.iter().filter(|column| !column.hidden && column.generated.is_none()),
+    );
     let names = Vec::from_iter(columns.iter().map(|column| column.name.as_str()));
-    let is_unnamed = file.columns.iter().zip(1..).all(|((name, _), number)| *name == format!("column_{number}"));
+    let is_unnamed =
+        file.columns.iter().zip(1..).all(|((name, _), number)| *name == format!("column_{number}"));
     let targets = file.columns.iter().enumerate().map(|(at, (field, _))| {
-        let found = match_name(&names, field).or_else(|| names.iter().position(|name| column_name(name) == column_name(field)));
+        let found = match_name(&names, field)
+            .or_else(|| names.iter().position(|name| column_name(name) == column_name(field)));
         found
             .or(is_unnamed.then_some(at))
             .and_then(|at| columns.get(at).copied().cloned())

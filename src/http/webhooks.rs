@@ -27,11 +27,26 @@ pub(crate) async fn post(
     }
     let spec = app.frontend.authorizer(&app.frontend.catalog()).connector(&relation, spec)?.spec;
     let body = app.body(&request, payload).await?;
-    let defaults = eddyline_session::column_defaults(&app.catalog(&request), &relation.schema_name, &spec.columns);
+    let defaults = eddyline_session::column_defaults(
+        &app.catalog(&request),
+        &relation.schema_name,
+        &spec.columns,
+    );
     let mut warnings = Vec::new();
-    let observe = |columns: &mut eddyline_formats::RowBatchBuilder| warnings = app.missing_columns(relation.id, columns);
-    let rows = eddyline_connect::webhook_rows(&spec, &defaults, |name| request.headers().get(name)?.to_str().ok(), &body, observe)
-        .map_err(|e| HttpError { status: (e.sqlstate().0 == "28000").then_some(actix_web::http::StatusCode::UNAUTHORIZED), ..e.into() })?;
+    let observe = |columns: &mut eddyline_formats::RowBatchBuilder| {
+        warnings = app.missing_columns(relation.id, columns)
+    };
+    let rows = eddyline_connect::webhook_rows(
+        &spec,
+        &defaults,
+        |name| request.headers().get(name)?.to_str().ok(),
+        &body,
+        observe,
+    )
+    .map_err(|e| HttpError {
+        status: (e.sqlstate().0 == "28000").then_some(actix_web::http::StatusCode::UNAUTHORIZED),
+        ..e.into()
+    })?;
     if rows.num_rows() == 0 {
         return Ok(HttpResponse::Ok().json(json!({ "rows": 0 })));
     }
@@ -41,7 +56,8 @@ pub(crate) async fn post(
     let table = relation.id;
     let done = app.work(async move {
         let _slot = slot;
-        let columns: Vec<String> = rows.schema().fields().iter().map(|f| f.name().clone()).collect();
+        let columns: Vec<String> =
+            rows.schema().fields().iter().map(|f| f.name().clone()).collect();
         let (count, epoch) = session.insert(&name.quoted(), &columns, rows).await?;
         session.record_warnings(table, warnings).await;
         Ok(json!({ "rows": count, "epoch": epoch.0 }))

@@ -37,7 +37,8 @@ pub(crate) fn normalized(location: &str) -> String {
 
 /// The rest of a location, if it is inside a folder.
 pub(crate) fn below(folder: &str, location: &str) -> Option<String> {
-    let rest = normalized(location).strip_prefix(&normalized(folder))?.strip_prefix('/')?.to_owned();
+    let rest =
+        normalized(location).strip_prefix(&normalized(folder))?.strip_prefix('/')?.to_owned();
     rest.split('/').all(|part| part != "..").then_some(rest)
 }
 
@@ -56,15 +57,24 @@ impl TableIo {
 
     /// The store of a location, and the name in it.
     async fn resolve(&self, location: &str, writes: bool) -> Result<(ObjectStorage, String)> {
-        let moved = self.relocation.as_deref().and_then(|(from, to)| Some(format!("{to}/{}", below(from, location)?)));
+        let moved = self
+            .relocation
+            .as_deref()
+            .and_then(|(from, to)| Some(format!("{to}/{}", below(from, location)?)));
         let location = normalized(moved.as_deref().unwrap_or(location));
         let Some((scheme, rest)) = location.split_once("://") else {
-            let path = std::path::absolute(&location).map_err(|_| invalid("a location of the Iceberg table is empty"))?;
+            let path = std::path::absolute(&location)
+                .map_err(|_| invalid("a location of the Iceberg table is empty"))?;
             let path = path.to_string_lossy();
             (self.settings.authorize)(&path)?;
             return match path.rsplit_once('/').filter(|_| writes) {
-                Some((folder, name)) => Ok((self.store(folder, ObjectStorage::open)?, name.to_owned())),
-                None => Ok((self.store("fs:///", ObjectStorage::open_to_read)?, path.trim_start_matches('/').to_owned())),
+                Some((folder, name)) => {
+                    Ok((self.store(folder, ObjectStorage::open)?, name.to_owned()))
+                }
+                None => Ok((
+                    self.store("fs:///", ObjectStorage::open_to_read)?,
+                    path.trim_start_matches('/').to_owned(),
+                )),
             };
         };
         let (authority, name) = rest.split_once('/').unwrap_or((rest, ""));
@@ -73,18 +83,29 @@ impl TableIo {
             vendor.add_store_parameters(&location, &mut parameters).await?;
         }
         let root = match (scheme, authority.split_once('@')) {
-            _ if authority.contains('?') => return Err(invalid(format!("\"{authority}\" is not a bucket"))),
+            _ if authority.contains('?') => {
+                return Err(invalid(format!("\"{authority}\" is not a bucket")));
+            }
             ("s3" | "azblob", _) => format!("{scheme}://{authority}"),
             ("gs", _) => format!("gcs://{authority}"),
             ("abfs" | "abfss" | "wasb" | "wasbs", Some((container, host))) => {
-                parameters.entry("account_name".into()).or_insert(host.split('.').next().unwrap_or_default().into());
+                parameters
+                    .entry("account_name".into())
+                    .or_insert(host.split('.').next().unwrap_or_default().into());
                 format!("azblob://{container}")
             }
-            _ => return Err(Error::unsupported(format!("Iceberg files at {scheme}:// are not supported"))),
+            _ => {
+                return Err(Error::unsupported(format!(
+                    "Iceberg files at {scheme}:// are not supported"
+                )));
+            }
         };
         let url = format!(
             "{root}/?{}",
-            Vec::from_iter(parameters.iter().map(|(name, value)| format!("{name}={}", percent_encoded(value)))).join("&")
+            Vec::from_iter(
+                parameters.iter().map(|(name, value)| format!("{name}={}", percent_encoded(value)))
+            )
+            .join("&")
         );
         (self.settings.authorize)(&url)?;
         Ok((self.store(&url, ObjectStorage::open)?, name.to_owned()))
@@ -141,6 +162,9 @@ impl TableIo {
     pub async fn list(&self, folder: &str) -> Result<Vec<ObjectInfo>> {
         let (store, name) = self.resolve(folder, false).await?;
         let files = store.list_folder(&format!("{name}/")).await?;
-        Ok(files.into_iter().map(|file| ObjectInfo { name: file_name(&file.name).to_owned(), ..file }).collect())
+        Ok(files
+            .into_iter()
+            .map(|file| ObjectInfo { name: file_name(&file.name).to_owned(), ..file })
+            .collect())
     }
 }

@@ -38,7 +38,9 @@ pub(crate) type KeyedAddress = (KeyDigest, RowAddress);
 /// Comparable within this process, between columns of the same types.
 pub(crate) fn digests(columns: &[ArrayRef]) -> Result<Vec<KeyDigest>> {
     static SEED: LazyLock<u64> = LazyLock::new(eddyline_env::random::next_u64);
-    let converter = RowConverter::new(columns.iter().map(|column| SortField::new(column.data_type().clone())).collect())?;
+    let converter = RowConverter::new(
+        columns.iter().map(|column| SortField::new(column.data_type().clone())).collect(),
+    )?;
     let seed = *SEED;
     let rows = converter.convert_columns(columns)?;
     Ok(rows
@@ -49,13 +51,18 @@ pub(crate) fn digests(columns: &[ArrayRef]) -> Result<Vec<KeyDigest>> {
 }
 
 fn failed(error: io::Error) -> Error {
-    Error::unavailable(format!("cannot keep the index of an Iceberg table in the data directory: {error}"))
+    Error::unavailable(format!(
+        "cannot keep the index of an Iceberg table in the data directory: {error}"
+    ))
 }
 
 fn decode(bytes: &[u8; ENTRY_BYTES]) -> KeyedAddress {
     let words = bytes.as_chunks().0;
     let address = u64::from_le_bytes(words[2]);
-    ((u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])), RowAddress { file: (address >> 32) as u32, position: address as u32 })
+    (
+        (u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])),
+        RowAddress { file: (address >> 32) as u32, position: address as u32 },
+    )
 }
 
 /// The word and the bits of a key. Sorted keys probe in order.
@@ -90,7 +97,9 @@ impl<'a> RunCursor<'a> {
     fn peek(&mut self, read_ahead: usize) -> io::Result<Option<KeyedAddress>> {
         if self.at == self.buffer.len() {
             self.buffer.resize(read_ahead.min(self.run.len - self.end), [0; ENTRY_BYTES]);
-            self.run.file.read_exact_at(self.buffer.as_flattened_mut(), (self.end * ENTRY_BYTES) as u64)?;
+            self.run
+                .file
+                .read_exact_at(self.buffer.as_flattened_mut(), (self.end * ENTRY_BYTES) as u64)?;
             self.end += self.buffer.len();
             self.at = 0;
         }
@@ -119,13 +128,18 @@ impl RowKeyIndex {
         RowKeyIndex { folder, max_filter_words: memory_bytes / FANOUT / 8, runs: Vec::new() }
     }
 
-    pub fn insert(&mut self, mut entries: Vec<KeyedAddress>, is_live: &dyn Fn(RowAddress) -> bool) -> Result<()> {
+    pub fn insert(
+        &mut self,
+        mut entries: Vec<KeyedAddress>,
+        is_live: &dyn Fn(RowAddress) -> bool,
+    ) -> Result<()> {
         entries.sort_unstable_by_key(|(key, _)| *key);
         let mut entries = entries.into_iter();
         let mut run = self.write(entries.len(), &mut || Ok(entries.next())).map_err(failed)?;
         let tier = |run: &SortedRun| run.len.max(MERGE_BUFFER_ENTRIES).ilog(FANOUT);
         while self.runs.iter().filter(|other| tier(other) == tier(&run)).count() + 1 >= FANOUT {
-            let mut inputs = Vec::from_iter(self.runs.extract_if(.., |other| tier(other) == tier(&run)));
+            let mut inputs =
+                Vec::from_iter(self.runs.extract_if(.., |other| tier(other) == tier(&run)));
             inputs.push(run);
             // The inputs need their filters no longer.
             inputs.iter_mut().for_each(|input| input.filter = Vec::new());
@@ -135,13 +149,24 @@ impl RowKeyIndex {
         Ok(())
     }
 
-    fn write(&self, capacity: usize, next: &mut dyn FnMut() -> io::Result<Option<KeyedAddress>>) -> io::Result<SortedRun> {
+    fn write(
+        &self,
+        capacity: usize,
+        next: &mut dyn FnMut() -> io::Result<Option<KeyedAddress>>,
+    ) -> io::Result<SortedRun> {
         let filter = vec![0; (capacity / ENTRIES_PER_FILTER_WORD).min(self.max_filter_words) + 1];
-        let mut run = SortedRun { file: tempfile::tempfile_in(&self.folder)?, len: 0, fences: Vec::new(), filter };
+        let mut run = SortedRun {
+            file: tempfile::tempfile_in(&self.folder)?,
+            len: 0,
+            fences: Vec::new(),
+            filter,
+        };
         let mut out = BufWriter::with_capacity(MERGE_BUFFER_ENTRIES * ENTRY_BYTES, &run.file);
         while let Some((key, address)) = next()? {
             let address = u64::from(address.file) << 32 | u64::from(address.position);
-            out.write_all([key.0.to_le_bytes(), key.1.to_le_bytes(), address.to_le_bytes()].as_flattened())?;
+            out.write_all(
+                [key.0.to_le_bytes(), key.1.to_le_bytes(), address.to_le_bytes()].as_flattened(),
+            )?;
             let (word, bits) = filter_bits(key, run.filter.len());
             run.filter[word] |= bits;
             run.len += 1;
@@ -153,7 +178,11 @@ impl RowKeyIndex {
         Ok(run)
     }
 
-    fn merge(&self, inputs: &[SortedRun], is_live: &dyn Fn(RowAddress) -> bool) -> io::Result<SortedRun> {
+    fn merge(
+        &self,
+        inputs: &[SortedRun],
+        is_live: &dyn Fn(RowAddress) -> bool,
+    ) -> io::Result<SortedRun> {
         let mut cursors = Vec::from_iter(inputs.iter().map(RunCursor::new));
         let mut heads = BinaryHeap::new();
         for (input, cursor) in cursors.iter_mut().enumerate() {
@@ -185,12 +214,15 @@ impl RowKeyIndex {
                     continue;
                 }
                 cursor.seek(*key);
-                while let Some((stored, address)) = cursor.peek(BLOCK_ENTRIES).map_err(failed)?.filter(|(stored, _)| stored <= key) {
+                while let Some((stored, address)) =
+                    cursor.peek(BLOCK_ENTRIES).map_err(failed)?.filter(|(stored, _)| stored <= key)
+                {
                     if stored == *key {
                         found(at, address);
                         cursor.at += 1;
                     } else {
-                        cursor.at += cursor.buffer[cursor.at..].partition_point(|entry| decode(entry).0 < *key);
+                        cursor.at += cursor.buffer[cursor.at..]
+                            .partition_point(|entry| decode(entry).0 < *key);
                     }
                 }
             }
@@ -199,10 +231,16 @@ impl RowKeyIndex {
     }
 
     /// Sorts entries, and reports those of one key with each entry that the index has for it.
-    pub fn join<'a>(&self, entries: &'a mut [KeyedAddress], found: &mut dyn FnMut(&'a [KeyedAddress], RowAddress)) -> Result<()> {
+    pub fn join<'a>(
+        &self,
+        entries: &'a mut [KeyedAddress],
+        found: &mut dyn FnMut(&'a [KeyedAddress], RowAddress),
+    ) -> Result<()> {
         entries.sort_unstable();
         let groups = Vec::from_iter(entries.chunk_by(|a, b| a.0 == b.0));
-        self.find(&Vec::from_iter(groups.iter().map(|group| group[0].0)), &mut |at, address| found(groups[at], address))
+        self.find(&Vec::from_iter(groups.iter().map(|group| group[0].0)), &mut |at, address| {
+            found(groups[at], address)
+        })
     }
 }
 
@@ -219,16 +257,20 @@ mod tests {
         let mut expected = Vec::new();
         for file in 0..40 {
             // Some files repeat a key over many blocks.
-            let entries = Vec::from_iter(
-                (0..file * 128).map(|position| (keys[(position * file * 125) as usize % 5000], RowAddress { file, position })),
-            );
+            let entries = Vec::from_iter((0..file * 128).map(|position| {
+                (keys[(position * file * 125) as usize % 5000], RowAddress { file, position })
+            }));
             expected.extend(entries.iter().filter(|(_, address)| is_live(*address)));
             index.insert(entries, &is_live).unwrap();
         }
         let mut sorted = keys.clone();
         sorted.sort_unstable();
         let mut found = Vec::new();
-        index.find(&sorted, &mut |at, address| found.extend(is_live(address).then_some((sorted[at], address)))).unwrap();
+        index
+            .find(&sorted, &mut |at, address| {
+                found.extend(is_live(address).then_some((sorted[at], address)))
+            })
+            .unwrap();
         [&mut found, &mut expected].into_iter().for_each(|entries| entries.sort_unstable());
         assert!(found == expected && index.runs.len() < 10);
     }

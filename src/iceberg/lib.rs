@@ -28,7 +28,9 @@ use eddyline_types::{Error, SqlState};
 const CONCURRENT_REQUESTS: usize = 16;
 
 /// Runs that many requests at a time, and keeps their order.
-async fn concurrently<T>(requests: Vec<futures::future::BoxFuture<'_, Result<T, Error>>>) -> Result<Vec<T>, Error> {
+async fn concurrently<T>(
+    requests: Vec<futures::future::BoxFuture<'_, Result<T, Error>>>,
+) -> Result<Vec<T>, Error> {
     use futures::{StreamExt, TryStreamExt};
     futures::stream::iter(requests).buffered(CONCURRENT_REQUESTS).try_collect().await
 }

@@ -28,16 +28,25 @@ pub struct IcebergTable {
 
 fn is_same_folder(a: &str, b: &str) -> bool {
     let [a, b] = [a, b].map(normalized);
-    a == b || a.starts_with('/') && std::fs::canonicalize(a).is_ok_and(|a| std::fs::canonicalize(b).is_ok_and(|b| a == b))
+    a == b
+        || a.starts_with('/')
+            && std::fs::canonicalize(a)
+                .is_ok_and(|a| std::fs::canonicalize(b).is_ok_and(|b| a == b))
 }
 
 impl IcebergTable {
     /// A missing table is created if it has a declaration, and an error with SQLSTATE 42P01 otherwise.
-    pub fn open(settings: TableSettings, declared: Option<&TableDeclaration>) -> BoxFuture<'_, Result<Self>> {
+    pub fn open(
+        settings: TableSettings,
+        declared: Option<&TableDeclaration>,
+    ) -> BoxFuture<'_, Result<Self>> {
         Box::pin(async move {
             let settings = Arc::new(settings);
-            let to_create =
-                |error: Option<&Error>| declared.filter(|_| error.is_some_and(|error| error.sqlstate() == SqlState::UNDEFINED_TABLE));
+            let to_create = |error: Option<&Error>| {
+                declared.filter(|_| {
+                    error.is_some_and(|error| error.sqlstate() == SqlState::UNDEFINED_TABLE)
+                })
+            };
             match &settings.catalog {
                 CatalogLocation::Rest(rest) => {
                     let catalog = Arc::new(RestCatalog::connect(rest.clone()).await?);
@@ -69,8 +78,8 @@ impl IcebergTable {
 
     fn in_folder(mut io: TableIo, location: Arc<str>, version: FolderVersion) -> Result<Self> {
         let metadata = Arc::new(TableMetadata::parse(version.json()?)?);
-        io.relocation =
-            (!is_same_folder(&metadata.location, &version.folder)).then(|| Arc::new((metadata.location.clone(), version.folder.clone())));
+        io.relocation = (!is_same_folder(&metadata.location, &version.folder))
+            .then(|| Arc::new((metadata.location.clone(), version.folder.clone())));
         Ok(IcebergTable { metadata, io, entry: CatalogEntry::Folder(location, Arc::new(version)) })
     }
 
@@ -93,9 +102,15 @@ impl IcebergTable {
     /// Applies updates unless the table has changed. After a `Conflict` or `Unavailable` they may have been applied all the same.
     pub(crate) async fn commit(&mut self, updates: &[Value]) -> Result<()> {
         match &self.entry {
-            CatalogEntry::Rest(catalog) => self.metadata = Arc::new(catalog.commit(&self.metadata, updates).await?),
+            CatalogEntry::Rest(catalog) => {
+                self.metadata = Arc::new(catalog.commit(&self.metadata, updates).await?)
+            }
             CatalogEntry::Folder(location, version) => {
-                *self = Self::in_folder(self.io.clone(), location.clone(), version.commit(&self.io, updates).await?)?;
+                *self = Self::in_folder(
+                    self.io.clone(),
+                    location.clone(),
+                    version.commit(&self.io, updates).await?,
+                )?;
             }
         }
         Ok(())
@@ -103,7 +118,11 @@ impl IcebergTable {
 
     /// Completes a commit that was interrupted after it took effect.
     pub(crate) async fn repair_hint(&self) -> Result<()> {
-        if let CatalogEntry::Folder(_, version) = &self.entry { version.write_hint(&self.io).await } else { Ok(()) }
+        if let CatalogEntry::Folder(_, version) = &self.entry {
+            version.write_hint(&self.io).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks that its store takes a data file.
@@ -127,18 +146,24 @@ impl IcebergTable {
             (self.metadata.properties.contains_key("encryption.key-id"), "is encrypted"),
         ];
         let reason = refused.into_iter().find(|(applies, _)| *applies);
-        reason.map_or(Ok(()), |(_, reason)| Err(Error::unsupported(format!("cannot write an Iceberg table that {reason}"))))
+        reason.map_or(Ok(()), |(_, reason)| {
+            Err(Error::unsupported(format!("cannot write an Iceberg table that {reason}")))
+        })
     }
 
     /// Where new files of a kind go: `data` or `metadata`.
     pub(crate) fn folder(&self, kind: &str) -> String {
         let configured = self.metadata.properties.get(&format!("write.{kind}.path"));
-        configured.map_or_else(|| format!("{}/{kind}", self.metadata.location), |folder| folder.trim_end_matches('/').to_owned())
+        configured.map_or_else(
+            || format!("{}/{kind}", self.metadata.location),
+            |folder| folder.trim_end_matches('/').to_owned(),
+        )
     }
 
     /// The start of the UUID in the name of each file that Eddyline writes for this table.
     pub(crate) fn file_mark(&self) -> String {
-        let hash = format!("{:016x}", xxhash_rust::xxh3::xxh3_64(self.metadata.table_uuid.as_bytes()));
+        let hash =
+            format!("{:016x}", xxhash_rust::xxh3::xxh3_64(self.metadata.table_uuid.as_bytes()));
         format!("{}-{}", &hash[..8], &hash[8..12])
     }
 

@@ -63,7 +63,10 @@ impl ContinuousBackup {
             let start_ms = clock::unix_millis();
             let version = self.meta.version().id;
             let catalog = self.meta.catalog();
-            if saved.as_ref().is_none_or(|saved| saved.0 != version || !Arc::ptr_eq(&saved.1, &catalog)) {
+            if saved
+                .as_ref()
+                .is_none_or(|saved| saved.0 != version || !Arc::ptr_eq(&saved.1, &catalog))
+            {
                 schedule.back_up(&*self.lease, || self.meta.backup()).await?;
                 saved = Some((version, catalog));
             }
@@ -79,6 +82,9 @@ impl ContinuousBackup {
         if self.interval.is_zero() || self.lease.held().is_none() {
             return Ok(());
         }
-        BackupSchedule::resume(self.store.clone(), self.retention).await?.back_up(&*self.lease, || self.meta.backup()).await
+        BackupSchedule::resume(self.store.clone(), self.retention)
+            .await?
+            .back_up(&*self.lease, || self.meta.backup())
+            .await
     }
 }

@@ -28,7 +28,12 @@ pub(super) struct LeaseHolder {
 }
 
 impl LeaseHolder {
-    pub(super) fn new(meta: MetaHandle, node: NodeId, ownership: Arc<StoreOwnership>, stores: Arc<StorePool>) -> Self {
+    pub(super) fn new(
+        meta: MetaHandle,
+        node: NodeId,
+        ownership: Arc<StoreOwnership>,
+        stores: Arc<StorePool>,
+    ) -> Self {
         LeaseHolder { meta, node, ownership, stores, lease: AtomicU64::new(0) }
     }
 
@@ -62,16 +67,21 @@ impl CompactorLease for LeaseHolder {
     }
 
     fn held(&self) -> Option<u64> {
-        Some(self.lease.load(Ordering::Acquire)).filter(|lease| *lease != 0 && self.ownership.is_held())
+        Some(self.lease.load(Ordering::Acquire))
+            .filter(|lease| *lease != 0 && self.ownership.is_held())
     }
 
     fn commit(&self, lease: u64, delta: VersionDelta) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            let written = delta.added.iter().filter(|(_, file)| !delta.removed.contains(&file.object));
+            let written =
+                delta.added.iter().filter(|(_, file)| !delta.removed.contains(&file.object));
             let written = written.map(|(_, file)| Arc::new(file.clone())).collect();
             self.stores.refill(written).await;
             // Taking a new lease settles an unknown outcome.
-            self.meta.commit_compaction(lease, delta).await.inspect_err(|_| self.lease.store(0, Ordering::Release))
+            self.meta
+                .commit_compaction(lease, delta)
+                .await
+                .inspect_err(|_| self.lease.store(0, Ordering::Release))
         })
     }
 }

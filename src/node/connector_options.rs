@@ -42,7 +42,8 @@ impl AppliedOptions {
 
     pub(super) async fn wait_for(&self, version: u64) -> Result<()> {
         let mut applied = self.0.subscribe();
-        let reached = clock::timeout(APPLY_TIMEOUT, applied.wait_for(|applied| *applied >= version)).await;
+        let reached =
+            clock::timeout(APPLY_TIMEOUT, applied.wait_for(|applied| *applied >= version)).await;
         reached.map(drop).ok_or_else(|| Error::unavailable("the node's catalog is behind"))
     }
 }
@@ -59,11 +60,19 @@ impl OptionsWaiter {
         let version = self.meta.catalog().version;
         let Some(peers) = &self.peers else { return self.local.wait_for(version).await };
         let heard_ms = self.meta.status().await?.heard_ms;
-        let is_away = |node: &NodeId| heard_ms.get(node).is_some_and(|ago| *ago > UNREACHABLE_AFTER_MS);
-        let nodes = self.meta.nodes().into_iter().filter(|(id, node)| node.has_role(NodeRole::Compute) && !is_away(id));
+        let is_away =
+            |node: &NodeId| heard_ms.get(node).is_some_and(|ago| *ago > UNREACHABLE_AFTER_MS);
+        let nodes = self
+            .meta
+            .nodes()
+            .into_iter()
+            .filter(|(id, node)| node.has_role(NodeRole::Compute) && !is_away(id));
         let asked: Vec<_> = nodes.filter_map(|(id, _)| peers.peer(id)).collect();
         let request = bytes::Bytes::from(codec::encode(&version)?);
-        let answers = join_all(asked.iter().map(|peer| peer.call(WAIT_FOR_OPTIONS, request.clone(), APPLY_TIMEOUT))).await;
+        let answers = join_all(
+            asked.iter().map(|peer| peer.call(WAIT_FOR_OPTIONS, request.clone(), APPLY_TIMEOUT)),
+        )
+        .await;
         answers.into_iter().try_for_each(|answer| answer.map(drop))
     }
 }
@@ -71,7 +80,10 @@ impl OptionsWaiter {
 #[async_trait]
 impl RunningConnectors for OptionsWaiter {
     async fn wait_for_options(&self) {
-        if let Err(error) = clock::timeout(APPLY_TIMEOUT, self.wait()).await.unwrap_or_else(|| Err(Error::unavailable("timed out"))) {
+        if let Err(error) = clock::timeout(APPLY_TIMEOUT, self.wait())
+            .await
+            .unwrap_or_else(|| Err(Error::unavailable("timed out")))
+        {
             tracing::warn!(%error, "a node has not confirmed changed connector options; it applies them when it catches up");
         }
     }

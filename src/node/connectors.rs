@@ -1,16 +1,22 @@
 //! Authorizes the worker's connectors, and gives them their secrets and their column defaults.
 
 use crate::config::Config;
-use eddyline_actors::{AlterSink, OpenEndpoint, OpenSink, OpenSource, SinkRequest, SourceOpenParams};
+use eddyline_actors::{
+    AlterSink, OpenEndpoint, OpenSink, OpenSource, SinkRequest, SourceOpenParams,
+};
 use eddyline_connect::access::AccessPolicy;
 use eddyline_connect::cdc::CdcContext;
-use eddyline_connect::{ConnectorResources, ReaderStart, SecretVault, SinkWriterParams, open_when_allowed};
+use eddyline_connect::{
+    ConnectorResources, ReaderStart, SecretVault, SinkWriterParams, open_when_allowed,
+};
 use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_raft_meta::MetaHandle;
-use eddyline_session::{AuthorizedConnector, ConnectorAuthorizer, Frontend, cdc_host, current_defaults, open_table_sink};
+use eddyline_session::{
+    AuthorizedConnector, ConnectorAuthorizer, Frontend, cdc_host, current_defaults, open_table_sink,
+};
 use eddyline_types::{Error, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,19 +32,26 @@ const FILE_BUFFER_SHARE: u64 = 8;
 const CATALOG_WAIT: Duration = Duration::from_secs(5);
 
 fn relation_of(catalog: &Catalog, id: ObjectId) -> Result<&Relation> {
-    catalog.relations.get(&id).map(Arc::as_ref).ok_or_else(|| Error::unavailable("this node's catalog does not have the relation yet"))
+    catalog
+        .relations
+        .get(&id)
+        .map(Arc::as_ref)
+        .ok_or_else(|| Error::unavailable("this node's catalog does not have the relation yet"))
 }
 
 /// A job may reach a compute node before its catalog entry does.
 async fn wait_for_relation(meta: &MetaHandle, id: ObjectId) {
     let mut catalog = meta.watch_catalog();
-    let is_there = async { catalog.wait_for(|catalog| catalog.relations.contains_key(&id)).await.is_ok() };
+    let is_there =
+        async { catalog.wait_for(|catalog| catalog.relations.contains_key(&id)).await.is_ok() };
     clock::timeout(CATALOG_WAIT, is_there).await;
 }
 
 fn resources(config: &Config) -> ConnectorResources {
     ConnectorResources {
-        writers: eddyline_formats::writer_pool::WriterPool::new((config.memory_limit_bytes / FILE_BUFFER_SHARE) as usize),
+        writers: eddyline_formats::writer_pool::WriterPool::new(
+            (config.memory_limit_bytes / FILE_BUFFER_SHARE) as usize,
+        ),
         spill_folder: config.data_dir.clone(),
         epoch_bytes: (config.memory_limit_bytes / TRANSACTION_SHARE) as usize,
     }
@@ -85,13 +98,22 @@ pub(super) fn open_source(
             wait_for_relation(&meta, relation).await;
             open_when_allowed(&spec.clone(), move || {
                 let catalog = meta.catalog();
-                let authorizer = ConnectorAuthorizer { vault: &vault, access: &start.access, catalog: &catalog };
+                let authorizer =
+                    ConnectorAuthorizer { vault: &vault, access: &start.access, catalog: &catalog };
                 let source = relation_of(&catalog, relation)?;
-                let AuthorizedConnector { spec, redactor, access } = authorizer.connector(source, &spec)?;
+                let AuthorizedConnector { spec, redactor, access } =
+                    authorizer.connector(source, &spec)?;
                 let name = eddyline_connect::subscriptions::reader_name(source);
                 let latest = meta.watch_catalog();
-                let defaults = current_defaults(Arc::new(move || latest.borrow().clone()), &source.schema_name, &spec.columns);
-                Ok(redactor.reader(eddyline_connect::open(&spec, ReaderStart { access, name, defaults, ..start.clone() })))
+                let defaults = current_defaults(
+                    Arc::new(move || latest.borrow().clone()),
+                    &source.schema_name,
+                    &spec.columns,
+                );
+                Ok(redactor.reader(eddyline_connect::open(
+                    &spec,
+                    ReaderStart { access, name, defaults, ..start.clone() },
+                )))
             })
         })
     })
@@ -112,22 +134,38 @@ pub(super) fn open_sink(
         let meta = meta.clone();
         let mut frontend = frontend.clone();
         Box::pin(async move {
-            let started = frontend.wait_for(Option::is_some).await.ok().and_then(|frontend| frontend.clone());
+            let started =
+                frontend.wait_for(Option::is_some).await.ok().and_then(|frontend| frontend.clone());
             let frontend = started.ok_or_else(|| Error::cancelled("the node is stopping"))?;
             if opening.spec.target_table().is_some() {
                 return open_table_sink(&frontend, opening);
             }
             wait_for_relation(&meta, opening.relation).await;
             let catalog = meta.catalog();
-            let authorizer = ConnectorAuthorizer { vault: &vault, access: &frontend.limits().access, catalog: &catalog };
+            let authorizer = ConnectorAuthorizer {
+                vault: &vault,
+                access: &frontend.limits().access,
+                catalog: &catalog,
+            };
             let AuthorizedConnector { spec, redactor, access } =
                 authorizer.connector(relation_of(&catalog, opening.relation)?, &opening.spec)?;
-            redactor.writer(eddyline_connect::open_sink(SinkWriterParams { spec, access, resources, ..opening }).await)
+            redactor.writer(
+                eddyline_connect::open_sink(SinkWriterParams {
+                    spec,
+                    access,
+                    resources,
+                    ..opening
+                })
+                .await,
+            )
         })
     })
 }
 
-pub(super) fn alter_sink(meta: &MetaHandle, frontend: watch::Receiver<Option<Frontend>>) -> AlterSink {
+pub(super) fn alter_sink(
+    meta: &MetaHandle,
+    frontend: watch::Receiver<Option<Frontend>>,
+) -> AlterSink {
     let meta = meta.clone();
     Arc::new(move |sink, request| {
         let meta = meta.clone();
@@ -136,9 +174,18 @@ pub(super) fn alter_sink(meta: &MetaHandle, frontend: watch::Receiver<Option<Fro
             match request {
                 SinkRequest::Confirm => meta.change_catalog(CatalogChange::ConfirmSink(sink)).await,
                 SinkRequest::Diverged(reason) => {
-                    meta.change_catalog(CatalogChange::SetFaults(vec![(sink, Some(RelationFault::Diverged(reason)))])).await
+                    meta.change_catalog(CatalogChange::SetFaults(vec![(
+                        sink,
+                        Some(RelationFault::Diverged(reason)),
+                    )]))
+                    .await
                 }
-                SinkRequest::AddColumns => frontend.ok_or_else(|| Error::unavailable("the node is starting"))?.add_sink_columns(sink).await,
+                SinkRequest::AddColumns => {
+                    frontend
+                        .ok_or_else(|| Error::unavailable("the node is starting"))?
+                        .add_sink_columns(sink)
+                        .await
+                }
             }
         })
     })
@@ -149,7 +196,11 @@ pub(super) fn open_endpoint(vault: &Arc<SecretVault>, meta: &MetaHandle) -> Open
     let (vault, meta) = (vault.clone(), meta.clone());
     Arc::new(move |relation, spec| {
         let catalog = meta.catalog();
-        let authorizer = ConnectorAuthorizer { vault: &vault, access: &AccessPolicy::default(), catalog: &catalog };
+        let authorizer = ConnectorAuthorizer {
+            vault: &vault,
+            access: &AccessPolicy::default(),
+            catalog: &catalog,
+        };
         authorizer.endpoint(relation_of(&catalog, relation)?, spec)
     })
 }

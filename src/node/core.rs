@@ -60,7 +60,12 @@ impl Infrastructure {
     /// With the intervals of a real server.
     pub fn new(objects: ObjectStorage, transport: RpcTransport) -> Self {
         let garbage_interval = CompactionConfig::default().garbage_interval;
-        Infrastructure { objects, transport, garbage_interval, reader_grace: Duration::from_secs(600) }
+        Infrastructure {
+            objects,
+            transport,
+            garbage_interval,
+            reader_grace: Duration::from_secs(600),
+        }
     }
 }
 
@@ -108,13 +113,18 @@ impl CoreBuilder<'_> {
         }
         self.background("store-monitor", Box::pin(store.clone().monitor()));
         if self.config.read_only {
-            return self.background("apply-versions", Box::pin(async move { meta.apply_versions(store).await }));
+            return self.background(
+                "apply-versions",
+                Box::pin(async move { meta.apply_versions(store).await }),
+            );
         }
         // Every node exports it, so that an alert notices when none takes backups.
-        metrics::gauge!("eddyline_backup_interval_seconds").set(self.config.backup_interval.as_secs_f64());
+        metrics::gauge!("eddyline_backup_interval_seconds")
+            .set(self.config.backup_interval.as_secs_f64());
         let ownership = Arc::downgrade(&self.base.ownership);
         store.guard_backups(Box::new(move || {
-            let ownership = ownership.upgrade().ok_or_else(|| Error::cancelled("the node is stopping"));
+            let ownership =
+                ownership.upgrade().ok_or_else(|| Error::cancelled("the node is stopping"));
             Box::pin(async move { ownership?.verify().await })
         }));
         self.background("ownership", Box::pin(self.base.ownership.clone().watch()));
@@ -133,12 +143,19 @@ impl CoreBuilder<'_> {
         // A coordinator in this process installs versions itself.
         if let Some(peers) = &self.base.peers {
             peers.services.set_store(store.clone());
-            self.background("apply-versions", Box::pin(async move { meta.apply_versions(store).await }));
+            self.background(
+                "apply-versions",
+                Box::pin(async move { meta.apply_versions(store).await }),
+            );
         }
     }
 
-    async fn start_worker(&self, frontend: watch::Receiver<Option<Frontend>>) -> Result<StreamWorker> {
-        let (config, store, NodeContext { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
+    async fn start_worker(
+        &self,
+        frontend: watch::Receiver<Option<Frontend>>,
+    ) -> Result<StreamWorker> {
+        let (config, store, NodeContext { node, meta, vault, peers, .. }) =
+            (self.config, &self.store, &self.base);
         let mut settings = WorkerConfig {
             backfill_rows: config.backfill_rows,
             backfill_bytes: config.memory_limit_bytes / memory::BACKFILL_SHARE,
@@ -159,41 +176,95 @@ impl CoreBuilder<'_> {
         // The worker never waits for meta; what is in flight is bounded by the barriers in flight.
         let (events, for_meta) = mpsc::unbounded_channel();
         if !self.has(NodeRole::Compute) {
-            return StreamWorker::start(WorkerConfig { arbiters: 1, ..settings }, store.clone(), events).map_err(plain);
+            return StreamWorker::start(
+                WorkerConfig { arbiters: 1, ..settings },
+                store.clone(),
+                events,
+            )
+            .map_err(plain);
         }
         let worker = StreamWorker::start(settings, store.clone(), events).map_err(plain)?;
         match peers {
             Some(peers) => {
-                peers.services.set_worker(worker.clone(), LockService::new(worker.clone(), meta.clone(), store.clone()));
-                self.background("control-stream", Box::pin(follow_leader(peers.leader.clone(), *node, Arc::new(worker.clone()), for_meta)));
+                peers.services.set_worker(
+                    worker.clone(),
+                    LockService::new(worker.clone(), meta.clone(), store.clone()),
+                );
+                self.background(
+                    "control-stream",
+                    Box::pin(follow_leader(
+                        peers.leader.clone(),
+                        *node,
+                        Arc::new(worker.clone()),
+                        for_meta,
+                    )),
+                );
             }
-            None => meta.start(Arc::new(worker.clone()), for_meta, store.clone()).await.map_err(plain)?,
+            None => meta
+                .start(Arc::new(worker.clone()), for_meta, store.clone())
+                .await
+                .map_err(plain)?,
         }
-        self.background("connector-options", Box::pin(self.applied_options.clone().propagate(worker.clone(), meta.clone())));
-        self.background("memory", Box::pin(memory::watch(worker.clone(), store.clone(), config.memory_limit_bytes)));
+        self.background(
+            "connector-options",
+            Box::pin(self.applied_options.clone().propagate(worker.clone(), meta.clone())),
+        );
+        self.background(
+            "memory",
+            Box::pin(memory::watch(worker.clone(), store.clone(), config.memory_limit_bytes)),
+        );
         Ok(worker)
     }
 
-    fn start_compaction(&self, worker: &StreamWorker, garbage_interval: Duration) -> (CancellationToken, ContinuousBackup) {
+    fn start_compaction(
+        &self,
+        worker: &StreamWorker,
+        garbage_interval: Duration,
+    ) -> (CancellationToken, ContinuousBackup) {
         let NodeContext { node, meta, ownership, .. } = &self.base;
-        let lease = Arc::new(LeaseHolder::new(meta.clone(), *node, ownership.clone(), self.stores.clone()));
+        let lease =
+            Arc::new(LeaseHolder::new(meta.clone(), *node, ownership.clone(), self.stores.clone()));
         self.background("compactor-lease", Box::pin(lease.clone().keep()));
         let interval = self.config.backup_interval;
         let retention = self.config.backup_retention;
-        let backups = ContinuousBackup { store: self.store.clone(), meta: meta.clone(), lease: lease.clone(), interval, retention };
+        let backups = ContinuousBackup {
+            store: self.store.clone(),
+            meta: meta.clone(),
+            lease: lease.clone(),
+            interval,
+            retention,
+        };
         self.background("backups", Box::pin(backups.clone().run()));
         self.background(
             "error-retention",
-            Box::pin(retention::limit_errors(self.store.clone(), meta.clone(), self.config.error_retention)),
+            Box::pin(retention::limit_errors(
+                self.store.clone(),
+                meta.clone(),
+                self.config.error_retention,
+            )),
         );
         let retention = Some(self.config.time_travel_retention).filter(|r| !r.is_zero());
-        (worker.start_compaction(CompactionConfig { retention, garbage_interval, ..CompactionConfig::default() }, lease), backups)
+        (
+            worker.start_compaction(
+                CompactionConfig { retention, garbage_interval, ..CompactionConfig::default() },
+                lease,
+            ),
+            backups,
+        )
     }
 
-    fn start_sessions(&self, worker: Option<&StreamWorker>) -> Result<(Frontend, Arc<NodeSystemState>)> {
-        let (config, store, NodeContext { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
+    fn start_sessions(
+        &self,
+        worker: Option<&StreamWorker>,
+    ) -> Result<(Frontend, Arc<NodeSystemState>)> {
+        let (config, store, NodeContext { node, meta, vault, peers, .. }) =
+            (self.config, &self.store, &self.base);
         let others = peers.as_ref().map(|peers| peers.nodes.clone());
-        let connectors = OptionsWaiter { meta: meta.clone(), local: self.applied_options.clone(), peers: others.clone() };
+        let connectors = OptionsWaiter {
+            meta: meta.clone(),
+            local: self.applied_options.clone(),
+            peers: others.clone(),
+        };
         let system = Arc::new(NodeSystemState::new(
             config,
             meta.clone(),
@@ -203,7 +274,9 @@ impl CoreBuilder<'_> {
             self.has(NodeRole::Frontend),
         ));
         let dml: Arc<dyn DmlSink> = match peers {
-            Some(peers) => Arc::new(DmlRouter::new(*node, meta.clone(), store.clone(), peers.nodes.clone())),
+            Some(peers) => {
+                Arc::new(DmlRouter::new(*node, meta.clone(), store.clone(), peers.nodes.clone()))
+            }
             None if config.read_only => Arc::new(ReadOnlyTables),
             None => Arc::new(worker.context("a standalone server has a worker")?.clone()),
         };
@@ -219,7 +292,11 @@ impl CoreBuilder<'_> {
             shared_segments: self.shared_segments.clone(),
             node: *node,
             limits,
-            coordinator: Arc::new(RaftMetaClient::new(meta.clone(), COMMIT_WAIT, Arc::new(connectors))),
+            coordinator: Arc::new(RaftMetaClient::new(
+                meta.clone(),
+                COMMIT_WAIT,
+                Arc::new(connectors),
+            )),
             store: store.clone(),
             dml,
             system: system.clone(),
@@ -234,8 +311,16 @@ impl CoreBuilder<'_> {
 struct ReadOnlyTables;
 
 impl DmlSink for ReadOnlyTables {
-    fn write(&self, _: Vec<(ObjectId, DmlChanges)>) -> BoxFuture<'_, eddyline_types::Result<WriteReceipt>> {
-        Box::pin(async move { Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "this server has opened a backup read-only")) })
+    fn write(
+        &self,
+        _: Vec<(ObjectId, DmlChanges)>,
+    ) -> BoxFuture<'_, eddyline_types::Result<WriteReceipt>> {
+        Box::pin(async move {
+            Err(Error::user(
+                SqlState::READ_ONLY_TRANSACTION,
+                "this server has opened a backup read-only",
+            ))
+        })
     }
 }
 
@@ -243,23 +328,35 @@ impl DmlSink for ReadOnlyTables {
 async fn with_disk_cache(objects: ObjectStorage, config: &Config) -> Result<ObjectStorage> {
     let folder = config.data_dir.join("cache");
     if config.disk_cache_bytes > 0 {
-        return objects.with_disk_cache(&folder, Some(config.disk_cache_bytes)).await.map_err(plain);
+        return objects
+            .with_disk_cache(&folder, Some(config.disk_cache_bytes))
+            .await
+            .map_err(plain);
     }
     if !config.is_disk_cache_automatic || !objects.is_remote() {
         return Ok(objects);
     }
     let cached = objects.clone().with_disk_cache(&folder, None).await;
-    Ok(cached.inspect_err(|error| tracing::warn!(%error, "running without a disk cache")).unwrap_or(objects))
+    Ok(cached
+        .inspect_err(|error| tracing::warn!(%error, "running without a disk cache"))
+        .unwrap_or(objects))
 }
 
 /// The store's shares of memory and cores.
 fn store_config(config: &Config) -> StoreConfig {
     let defaults = StoreConfig::default();
     let eighth = (config.memory_limit_bytes / 8) as usize;
-    let has_shards = config.cluster.as_ref().is_none_or(|cluster| cluster.roles.contains(&NodeRole::Compute));
+    let has_shards =
+        config.cluster.as_ref().is_none_or(|cluster| cluster.roles.contains(&NodeRole::Compute));
     // A subcompaction holds up to four output files: one being built, one queued and two being uploaded.
-    let (cores, output_bytes) = if has_shards { (config.parallelism / 2, eighth / 2) } else { (config.parallelism, eighth) };
-    let compaction_slots = (cores as usize).min(output_bytes / defaults.file_size_bytes).max(defaults.compaction_slots);
+    let (cores, output_bytes) = if has_shards {
+        (config.parallelism / 2, eighth / 2)
+    } else {
+        (config.parallelism, eighth)
+    };
+    let compaction_slots = (cores as usize)
+        .min(output_bytes / defaults.file_size_bytes)
+        .max(defaults.compaction_slots);
     StoreConfig {
         file_size_bytes: defaults.file_size_bytes.min(output_bytes / compaction_slots),
         compaction_slots,
@@ -280,10 +377,26 @@ impl Core {
         let base = NodeContext::open(config, &infrastructure).await?;
         let objects = with_disk_cache(infrastructure.objects, config).await?;
         // A standalone server knows all its readers.
-        let reader_grace = if base.peers.is_some() { infrastructure.reader_grace } else { Duration::ZERO };
-        let store = Store::open(objects, StoreConfig { reader_grace, ..store_config(config) }, base.meta.version()).await.map_err(plain)?;
-        let stores = StorePool::new(base.node, store.clone(), base.meta.clone(), base.peers.as_ref().map(|peers| peers.nodes.clone()));
-        let applied_options = base.peers.as_ref().map(|peers| peers.services.applied_options.clone()).unwrap_or_default();
+        let reader_grace =
+            if base.peers.is_some() { infrastructure.reader_grace } else { Duration::ZERO };
+        let store = Store::open(
+            objects,
+            StoreConfig { reader_grace, ..store_config(config) },
+            base.meta.version(),
+        )
+        .await
+        .map_err(plain)?;
+        let stores = StorePool::new(
+            base.node,
+            store.clone(),
+            base.meta.clone(),
+            base.peers.as_ref().map(|peers| peers.nodes.clone()),
+        );
+        let applied_options = base
+            .peers
+            .as_ref()
+            .map(|peers| peers.services.applied_options.clone())
+            .unwrap_or_default();
         let assembly = CoreBuilder {
             shared_segments: SharedSegments::default(),
             applied_options,
@@ -296,19 +409,45 @@ impl Core {
         assembly.follow_meta();
         let compacts = assembly.has(NodeRole::Compactor);
         let (lent, for_sinks) = watch::channel(None);
-        let worker = if compacts || assembly.has(NodeRole::Compute) { Some(assembly.start_worker(for_sinks).await?) } else { None };
-        let compaction =
-            worker.as_ref().filter(|_| compacts).map(|worker| assembly.start_compaction(worker, infrastructure.garbage_interval));
+        let worker = if compacts || assembly.has(NodeRole::Compute) {
+            Some(assembly.start_worker(for_sinks).await?)
+        } else {
+            None
+        };
+        let compaction = worker
+            .as_ref()
+            .filter(|_| compacts)
+            .map(|worker| assembly.start_compaction(worker, infrastructure.garbage_interval));
         let (frontend, system) = assembly.start_sessions(worker.as_ref())?;
-        assembly.background("lend-frontend", Box::pin(FrontendGuard::new(lent, frontend.clone()).keep()));
+        assembly.background(
+            "lend-frontend",
+            Box::pin(FrontendGuard::new(lent, frontend.clone()).keep()),
+        );
         if !config.read_only {
             frontend.drop_temporary(None);
         }
         if assembly.has(NodeRole::Frontend) && !config.read_only {
             frontend.finish_upgrade().await.map_err(plain)?;
         }
-        let CoreBuilder { base: NodeContext { node, roles, meta, ownership, peers, .. }, store, stop, .. } = assembly;
-        Ok(Core { node, roles, meta, ownership, store, worker, frontend, system, compaction, stop, peers })
+        let CoreBuilder {
+            base: NodeContext { node, roles, meta, ownership, peers, .. },
+            store,
+            stop,
+            ..
+        } = assembly;
+        Ok(Core {
+            node,
+            roles,
+            meta,
+            ownership,
+            store,
+            worker,
+            frontend,
+            system,
+            compaction,
+            stop,
+            peers,
+        })
     }
 
     /// Returns when the process must exit: its meta log cannot be written, or another server has taken over the object store.
@@ -350,8 +489,15 @@ impl Core {
     pub(super) async fn shutdown(self) -> Result<()> {
         if let Some((compaction, backups)) = &self.compaction {
             compaction.cancel();
-            if self.peers.is_none() && !matches!(eddyline_env::clock::timeout(LAST_BACKUP, backups.finish()).await, Some(Ok(()))) {
-                tracing::warn!("could not take a last backup; the newest commits are only in the data directory");
+            if self.peers.is_none()
+                && !matches!(
+                    eddyline_env::clock::timeout(LAST_BACKUP, backups.finish()).await,
+                    Some(Ok(()))
+                )
+            {
+                tracing::warn!(
+                    "could not take a last backup; the newest commits are only in the data directory"
+                );
             }
         }
         self.system.stop();

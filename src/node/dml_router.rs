@@ -55,20 +55,40 @@ const MAX_CALL_BYTES: usize = 1 << 20;
 impl DmlRouter {
     fn locks(&self, session: i32) -> RemoteLockClient {
         let number = self.inner.last.fetch_add(1, Ordering::Relaxed) + 1;
-        let opening = LockStreamHeader { owner: LockOwner::from(self.inner.node.0) << 32 | LockOwner::from(session), number };
-        RemoteLockClient { queues: self.clone(), opening, stream: None, is_holding: false, node: None, joined: BTreeSet::new() }
+        let opening = LockStreamHeader {
+            owner: LockOwner::from(self.inner.node.0) << 32 | LockOwner::from(session),
+            number,
+        };
+        RemoteLockClient {
+            queues: self.clone(),
+            opening,
+            stream: None,
+            is_holding: false,
+            node: None,
+            joined: BTreeSet::new(),
+        }
     }
 
     /// A router on `node`, which looks up table locations in `meta` and connects through `nodes`.
     pub fn new(node: NodeId, meta: MetaHandle, store: Store, nodes: Arc<PeerPool>) -> Self {
-        DmlRouter { inner: Arc::new(DmlRouterInner { node, meta, store, nodes, known: Mutex::default(), last: AtomicU64::new(0) }) }
+        DmlRouter {
+            inner: Arc::new(DmlRouterInner {
+                node,
+                meta,
+                store,
+                nodes,
+                known: Mutex::default(),
+                last: AtomicU64::new(0),
+            }),
+        }
     }
 }
 
 impl DmlRouterInner {
     async fn find(&self, job: JobId) -> Result<Option<NodeId>> {
         let lead = self.meta.leads();
-        let known = self.known.lock().get(&job).filter(|(_, of)| *of == lead).map(|(node, _)| *node);
+        let known =
+            self.known.lock().get(&job).filter(|(_, of)| *of == lead).map(|(node, _)| *node);
         if known.is_some() {
             return Ok(known);
         }
@@ -81,7 +101,11 @@ impl DmlRouterInner {
             }
             known.insert(job, (node, lead));
         } else if !self.meta.catalog().jobs.contains_key(&job) {
-            return Err(Error::new(ErrorKind::Conflict, SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"));
+            return Err(Error::new(
+                ErrorKind::Conflict,
+                SqlState::UNDEFINED_TABLE,
+                "the table was dropped concurrently",
+            ));
         }
         Ok(found)
     }
@@ -103,8 +127,10 @@ impl DmlRouterInner {
 }
 
 fn outcome_unknown() -> Error {
-    let message = "connection to the table's node was lost: it is not known whether the change was committed";
-    Error::new(ErrorKind::Unavailable, SqlState("08007"), message).with_hint("Check whether the change was applied before retrying.")
+    let message =
+        "connection to the table's node was lost: it is not known whether the change was committed";
+    Error::new(ErrorKind::Unavailable, SqlState("08007"), message)
+        .with_hint("Check whether the change was applied before retrying.")
 }
 
 /// Bounds the retries for a table that is being moved or rebuilt.
@@ -130,7 +156,9 @@ impl RetryDeadline {
 impl DmlSink for DmlRouter {
     fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> BoxFuture<'_, Result<WriteReceipt>> {
         Box::pin(async move {
-            let Some(job) = changes.first().map(|(table, _)| JobId::from(*table)) else { return Ok(WriteReceipt::default()) };
+            let Some(job) = changes.first().map(|(table, _)| JobId::from(*table)) else {
+                return Ok(WriteReceipt::default());
+            };
             let payload = Bytes::from(chunk_bytes::encode_changes(&changes)?);
             if payload.len() > MAX_CALL_BYTES {
                 return self.locks(0).write_over_stream(job, &payload, Vec::new()).await;
@@ -213,7 +241,12 @@ impl RemoteLockClient {
         Ok(locked.is_locked)
     }
 
-    async fn write_over_stream(&mut self, job: JobId, changes: &[u8], others: Vec<u64>) -> Result<WriteReceipt> {
+    async fn write_over_stream(
+        &mut self,
+        job: JobId,
+        changes: &[u8],
+        others: Vec<u64>,
+    ) -> Result<WriteReceipt> {
         // A node that has lost the table may be about to stop, and a write to it would have an unknown outcome.
         let inner = &self.queues.inner;
         if self.stream.is_some() && inner.find(job).await? != self.node {
@@ -253,40 +286,79 @@ impl RemoteLocks for RemoteLockClient {
         self.stream.as_ref().map(|_| self.opening.number)
     }
 
-    fn lock<'a>(&'a mut self, table: ObjectId, target: LockTarget<'a>, waits: bool) -> BoxFuture<'a, Result<bool>> {
+    fn lock<'a>(
+        &'a mut self,
+        table: ObjectId,
+        target: LockTarget<'a>,
+        waits: bool,
+    ) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let job = JobId::from(table);
             let listed = |keys: &BinaryArray| keys.iter().flatten().map(<[u8]>::to_vec).collect();
             let request = codec::encode(&match target {
-                LockTarget::Rows(keys) => RemoteLockRequest::Lock { table, keys: keys.map(listed), waits },
-                LockTarget::SharedRows(keys) if self.has_codec_17() => RemoteLockRequest::LockShared { table, keys: listed(keys), waits },
-                LockTarget::SharedRows(keys) => RemoteLockRequest::Lock { table, keys: Some(listed(keys)), waits },
-                LockTarget::Load(rows) if self.has_codec_17() => RemoteLockRequest::LockLoad { table, rows: rows.to_vec(), waits },
+                LockTarget::Rows(keys) => {
+                    RemoteLockRequest::Lock { table, keys: keys.map(listed), waits }
+                }
+                LockTarget::SharedRows(keys) if self.has_codec_17() => {
+                    RemoteLockRequest::LockShared { table, keys: listed(keys), waits }
+                }
+                LockTarget::SharedRows(keys) => {
+                    RemoteLockRequest::Lock { table, keys: Some(listed(keys)), waits }
+                }
+                LockTarget::Load(rows) if self.has_codec_17() => {
+                    RemoteLockRequest::LockLoad { table, rows: rows.to_vec(), waits }
+                }
                 LockTarget::Load(_) => RemoteLockRequest::Lock { table, keys: None, waits },
                 // Earlier releases have no named locks, so the whole table is locked instead.
-                _ if !self.queues.inner.meta.has_name_locks() => RemoteLockRequest::Lock { table, keys: None, waits },
-                LockTarget::Shared(names) => RemoteLockRequest::LockNames { table, names: listed(names), is_exclusive: false, waits },
-                LockTarget::Exclusive(names) => RemoteLockRequest::LockNames { table, names: listed(names), is_exclusive: true, waits },
+                _ if !self.queues.inner.meta.has_name_locks() => {
+                    RemoteLockRequest::Lock { table, keys: None, waits }
+                }
+                LockTarget::Shared(names) => RemoteLockRequest::LockNames {
+                    table,
+                    names: listed(names),
+                    is_exclusive: false,
+                    waits,
+                },
+                LockTarget::Exclusive(names) => RemoteLockRequest::LockNames {
+                    table,
+                    names: listed(names),
+                    is_exclusive: true,
+                    waits,
+                },
             })?;
             self.request_lock(job, request).await
         })
     }
 
-    fn is_written_since(&mut self, table: ObjectId, rows: Vec<u64>, since: (u64, Epoch)) -> BoxFuture<'_, Result<bool>> {
+    fn is_written_since(
+        &mut self,
+        table: ObjectId,
+        rows: Vec<u64>,
+        since: (u64, Epoch),
+    ) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let request = codec::encode(&RemoteLockRequest::CheckVersions { table, rows, since })?;
             Ok(self.has_codec_17() && !self.request_lock(table.into(), request).await?)
         })
     }
 
-    fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, mut others: Vec<u64>) -> BoxFuture<'_, Result<WriteReceipt>> {
+    fn write(
+        &mut self,
+        changes: Vec<(ObjectId, DmlChanges)>,
+        mut others: Vec<u64>,
+    ) -> BoxFuture<'_, Result<WriteReceipt>> {
         Box::pin(async move {
             others.retain(|number| !self.joined.contains(number));
             if self.stream.is_none() && others.is_empty() {
                 return self.queues.write(changes).await;
             }
             let Some((table, _)) = changes.first() else { return Ok(WriteReceipt::default()) };
-            self.write_over_stream(JobId::from(*table), &chunk_bytes::encode_changes(&changes)?, others).await
+            self.write_over_stream(
+                JobId::from(*table),
+                &chunk_bytes::encode_changes(&changes)?,
+                others,
+            )
+            .await
         })
     }
 }

@@ -55,7 +55,10 @@ pub struct NodeIdentity {
 
 /// A client for a node that has no ID yet.
 fn leader_of(cluster: u64, config: &ClusterConfig, transport: &RpcTransport) -> Arc<LeaderClient> {
-    LeaderClient::new(LocalEndpoint::new(Hello::new(format!("{cluster:016x}"), 0), transport.clone()), config.meta.clone())
+    LeaderClient::new(
+        LocalEndpoint::new(Hello::new(format!("{cluster:016x}"), 0), transport.clone()),
+        config.meta.clone(),
+    )
 }
 
 impl NodeIdentity {
@@ -77,20 +80,37 @@ impl NodeIdentity {
         let key = all.secret_key.clone();
         let marked = wait_for_store(|| marks(objects)).await.map_err(super::plain)?;
         if let Ok(text) = std::fs::read_to_string(&file) {
-            let damaged = || anyhow!("{} is damaged; with an empty data directory the node joins as a new one", file.display());
+            let damaged = || {
+                anyhow!(
+                    "{} is damaged; with an empty data directory the node joins as a new one",
+                    file.display()
+                )
+            };
             let stored: IdentityFile = toml::from_str(&text).map_err(|_| damaged())?;
             let cluster = u64::from_str_radix(&stored.cluster, 16).map_err(|_| damaged())?;
             let node = NodeId(stored.node);
-            let is_bootstrapping = stored.restores.is_some() || (marked.is_empty() && node == NodeId(1));
+            let is_bootstrapping =
+                stored.restores.is_some() || (marked.is_empty() && node == NodeId(1));
             if !is_bootstrapping && marked != [cluster] {
-                bail!("the object store does not belong to cluster {}, which owns this data directory", stored.cluster);
+                bail!(
+                    "the object store does not belong to cluster {}, which owns this data directory",
+                    stored.cluster
+                );
             }
             if stored.restores.is_none() {
                 warn_if_ignored(all);
             }
-            return Ok(NodeIdentity { cluster, node, is_bootstrapping, restores: stored.restores, file, key });
+            return Ok(NodeIdentity {
+                cluster,
+                node,
+                is_bootstrapping,
+                restores: stored.restores,
+                file,
+                key,
+            });
         }
-        let is_first = info.has_role(NodeRole::Meta) && config.meta.first() == Some(&config.advertise);
+        let is_first =
+            info.has_role(NodeRole::Meta) && config.meta.first() == Some(&config.advertise);
         let restores = all.restore.clone().filter(|_| is_first);
         if let Some(backup) = &restores {
             // A mistake must not fence the running owner.
@@ -99,9 +119,14 @@ impl NodeIdentity {
             }
             check_backup(objects, backup, all).await.map_err(super::plain)?;
             if let ([old], [_, _, ..]) = (marked.as_slice(), config.meta.as_slice())
-                && leader_of(*old, config, transport).ask(MetaRequest::Confirm, Some(OLD_CLUSTER_WAIT)).await.is_ok()
+                && leader_of(*old, config, transport)
+                    .ask(MetaRequest::Confirm, Some(OLD_CLUSTER_WAIT))
+                    .await
+                    .is_ok()
             {
-                bail!("the cluster is running: start this node without --restore to rejoin it, or stop the other meta nodes to restore");
+                bail!(
+                    "the cluster is running: start this node without --restore to rejoin it, or stop the other meta nodes to restore"
+                );
             }
         }
         let is_bootstrapping = is_first && (marked.is_empty() || restores.is_some());
@@ -128,7 +153,11 @@ impl NodeIdentity {
     ) -> Result<(u64, NodeId)> {
         let deadline = clock::now() + wait;
         loop {
-            let cluster = match wait_for_store(|| marks(objects)).await.map_err(super::plain)?.as_slice() {
+            let cluster = match wait_for_store(|| marks(objects))
+                .await
+                .map_err(super::plain)?
+                .as_slice()
+            {
                 [cluster] => *cluster,
                 // A restore adds its mark before it removes the old one.
                 _ if clock::now() < deadline => {
@@ -158,8 +187,13 @@ impl NodeIdentity {
     }
 
     fn store(&self) -> Result<()> {
-        let text = toml::to_string(&IdentityFile { cluster: self.name(), node: self.node.0, restores: self.restores.clone() })?;
-        let (temporary, directory) = (self.file.with_extension("new"), self.file.with_file_name("."));
+        let text = toml::to_string(&IdentityFile {
+            cluster: self.name(),
+            node: self.node.0,
+            restores: self.restores.clone(),
+        })?;
+        let (temporary, directory) =
+            (self.file.with_extension("new"), self.file.with_file_name("."));
         let written = std::fs::File::create(&temporary)
             .and_then(|mut f| f.write_all(text.as_bytes()).and_then(|()| f.sync_all()))
             .and_then(|()| std::fs::rename(&temporary, &self.file))
@@ -178,12 +212,18 @@ impl NodeIdentity {
     ) -> Result<()> {
         if !self.is_bootstrapping {
             // A restarted node may have a new address.
-            return MetaHandle::register(leader, Some(self.node), info, wait).await.map(drop).map_err(super::plain);
+            return MetaHandle::register(leader, Some(self.node), info, wait)
+                .await
+                .map(drop)
+                .map_err(super::plain);
         }
         if meta.cluster() == 0 {
             // A generated key is kept in a file too: a backup does not have it.
-            let key =
-                self.key.clone().map_or_else(|| SecretVault::key_of(&self.file.with_file_name("secret.key")), Ok).map_err(super::plain)?;
+            let key = self
+                .key
+                .clone()
+                .map_or_else(|| SecretVault::key_of(&self.file.with_file_name("secret.key")), Ok)
+                .map_err(super::plain)?;
             match &self.restores {
                 Some(backup) => restore(objects, meta, backup, self.cluster, key).await,
                 None => meta.bootstrap(self.cluster, key).await,

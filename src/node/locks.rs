@@ -86,7 +86,8 @@ pub struct RemoteLockResponse {
 /// The locks were lost, and nothing was written.
 pub fn locks_lost() -> Error {
     let message = "could not serialize access: row locks were lost because their node failed or the table moved";
-    Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message).with_hint("Run the transaction again.")
+    Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message)
+        .with_hint("Run the transaction again.")
 }
 
 /// The locks of one stream.
@@ -110,19 +111,33 @@ pub struct LockService {
 
 impl LockService {
     pub fn new(worker: StreamWorker, meta: MetaHandle, store: Store) -> Arc<Self> {
-        Arc::new(LockService { worker, meta, store, locks: RowLocks::default(), held: Mutex::default() })
+        Arc::new(LockService {
+            worker,
+            meta,
+            store,
+            locks: RowLocks::default(),
+            held: Mutex::default(),
+        })
     }
 
     /// Serves the locks of one statement, or of a part of a transaction, until the session ends them.
     pub async fn serve(self: &Arc<Self>, opening: &[u8], stream: &mut RpcStream) -> Result<()> {
         let LockStreamHeader { owner, number } = codec::decode(opening)?;
-        let slot: LockSlot = Arc::new(Mutex::new(LockSet { guard: Some(self.locks.none(owner)), tenures: BTreeMap::new() }));
+        let slot: LockSlot = Arc::new(Mutex::new(LockSet {
+            guard: Some(self.locks.none(owner)),
+            tenures: BTreeMap::new(),
+        }));
         self.held.lock().insert((owner, number), slot.clone());
         let (sending, mut receiving) = stream.split();
         let ended = self.answer(owner, &slot, &sending, &mut receiving).await;
         self.held.lock().remove(&(owner, number));
-        let is_lost = ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable && error.sqlstate() != WRONG_NODE);
-        if is_lost && advisory_lock_table(&self.meta.catalog()).is_some_and(|table| slot.lock().tenures.contains_key(&table)) {
+        let is_lost = ended.as_ref().is_err_and(|error| {
+            error.kind() == ErrorKind::Unavailable && error.sqlstate() != WRONG_NODE
+        });
+        if is_lost
+            && advisory_lock_table(&self.meta.catalog())
+                .is_some_and(|table| slot.lock().tenures.contains_key(&table))
+        {
             // The lock may protect a write to any table, which can commit without its frontend.
             self.meta.flush(ADVISORY_LOCK_GRACE).await.ok();
         }
@@ -146,26 +161,50 @@ impl LockService {
                 }
                 RemoteLockRequest::LockNames { table, names, is_exclusive, waits } => {
                     let names = listed.insert(BinaryArray::from_iter_values(names));
-                    (*table, if *is_exclusive { LockTarget::Exclusive(names) } else { LockTarget::Shared(names) }, *waits)
+                    (
+                        *table,
+                        if *is_exclusive {
+                            LockTarget::Exclusive(names)
+                        } else {
+                            LockTarget::Shared(names)
+                        },
+                        *waits,
+                    )
                 }
-                RemoteLockRequest::LockShared { table, keys, waits } => {
-                    (*table, LockTarget::SharedRows(listed.insert(BinaryArray::from_iter_values(keys))), *waits)
+                RemoteLockRequest::LockShared { table, keys, waits } => (
+                    *table,
+                    LockTarget::SharedRows(listed.insert(BinaryArray::from_iter_values(keys))),
+                    *waits,
+                ),
+                RemoteLockRequest::LockLoad { table, rows, waits } => {
+                    (*table, LockTarget::Load(rows), *waits)
                 }
-                RemoteLockRequest::LockLoad { table, rows, waits } => (*table, LockTarget::Load(rows), *waits),
                 RemoteLockRequest::CheckVersions { table, rows, since } => {
-                    let answer = RemoteLockResponse { is_locked: !self.locks.is_written_since(*table, rows, *since), version: 0 };
+                    let answer = RemoteLockResponse {
+                        is_locked: !self.locks.is_written_since(*table, rows, *since),
+                        version: 0,
+                    };
                     sending.send_long(&[&codec::encode(&answer)?], RESPONSE_TIMEOUT).await?;
                     continue;
                 }
                 RemoteLockRequest::Write { others } => {
-                    let changes = receiving.next_long().await?.ok_or_else(|| Error::internal("a write without changes"))?;
-                    let written = self.write(owner, slot, others, chunk_bytes::decode_changes(&changes)?).await;
+                    let changes = receiving
+                        .next_long()
+                        .await?
+                        .ok_or_else(|| Error::internal("a write without changes"))?;
+                    let written = self
+                        .write(owner, slot, others, chunk_bytes::decode_changes(&changes)?)
+                        .await;
                     sending.send_long(&[&codec::encode(&written)?], RESPONSE_TIMEOUT).await?;
                     continue;
                 }
             };
             if !self.worker.has_queues(&[table]) || waits && failpoint::hit("locks.wait") {
-                return Err(Error::new(ErrorKind::Unavailable, WRONG_NODE, "the table is on another node"));
+                return Err(Error::new(
+                    ErrorKind::Unavailable,
+                    WRONG_NODE,
+                    "the table is on another node",
+                ));
             }
             slot.lock().tenures.entry(table).or_insert_with(|| self.worker.write_tenure(table));
             let mut held = slot.lock().guard.take().ok_or_else(locks_lost)?;
@@ -188,8 +227,13 @@ impl LockService {
     /// Waits until a write is rolled back or this node has its commit. Returns whether it may have committed.
     async fn settle(&self, job: JobId, generation: u64, epoch: Epoch) -> bool {
         loop {
-            let Err(error) = self.meta.wait_committed(job, generation, epoch, COMMIT_WAIT).await else { return true };
-            if [SqlState::SERIALIZATION_FAILURE, SqlState::UNDEFINED_TABLE].contains(&error.sqlstate()) {
+            let Err(error) = self.meta.wait_committed(job, generation, epoch, COMMIT_WAIT).await
+            else {
+                return true;
+            };
+            if [SqlState::SERIALIZATION_FAILURE, SqlState::UNDEFINED_TABLE]
+                .contains(&error.sqlstate())
+            {
                 return false;
             }
             // The outcome is unknown. A later checkpoint includes it.
@@ -213,11 +257,20 @@ impl LockService {
             held.merge(other.lock().guard.take().ok_or_else(locks_lost)?);
             let tenures = other.lock().tenures.clone();
             for (table, tenure) in tenures {
-                slot.lock().tenures.entry(table).and_modify(|own| *own = tenure.min(*own)).or_insert(tenure);
+                slot.lock()
+                    .tenures
+                    .entry(table)
+                    .and_modify(|own| *own = tenure.min(*own))
+                    .or_insert(tenure);
             }
         }
         let tables: Vec<ObjectId> = changes.iter().map(|(table, _)| *table).collect();
-        let was_away = |table: &ObjectId| slot.lock().tenures.get(table).is_some_and(|tenure| *tenure != self.worker.write_tenure(*table));
+        let was_away = |table: &ObjectId| {
+            slot.lock()
+                .tenures
+                .get(table)
+                .is_some_and(|tenure| *tenure != self.worker.write_tenure(*table))
+        };
         if !self.worker.has_queues(&tables) || tables.iter().any(was_away) {
             return Err(locks_lost());
         }

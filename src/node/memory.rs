@@ -50,7 +50,12 @@ pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
             metrics::gauge!("eddyline_memory_bytes", "component" => part).set(bytes as f64);
         }
         // While the process grows, it is sampled often enough to act before the limit.
-        let samples = if resident.unwrap_or(0).abs_diff(before) > limit / 256 || backfills.is_in_use() { BURST_SAMPLES } else { 1 };
+        let samples =
+            if resident.unwrap_or(0).abs_diff(before) > limit / 256 || backfills.is_in_use() {
+                BURST_SAMPLES
+            } else {
+                1
+            };
         before = resident.unwrap_or(0);
         let mut last = before;
         for _ in 0..samples {
@@ -58,9 +63,21 @@ pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
             let now = resident_bytes().unwrap_or(0);
             let expected = now + now.saturating_sub(last) * u64::from(samples);
             state.set_exceeded(Some(limit).filter(|limit| expected > *limit));
-            backfills.set_limit(limit / if now + 3 * headroom > limit { SCARCE_BACKFILL_SHARE } else { BACKFILL_SHARE });
+            backfills.set_limit(
+                limit
+                    / if now + 3 * headroom > limit {
+                        SCARCE_BACKFILL_SHARE
+                    } else {
+                        BACKFILL_SHARE
+                    },
+            );
             if backfills.is_in_use() {
-                state.set_limit(state.limit().min(next_share(limit, now + headroom, state.limit(), state.held())));
+                state.set_limit(state.limit().min(next_share(
+                    limit,
+                    now + headroom,
+                    state.limit(),
+                    state.held(),
+                )));
             }
             last = now;
         }

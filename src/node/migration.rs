@@ -4,7 +4,9 @@
 //! switches catalog and files together. After a crash the migration starts again from the unchanged state.
 
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
-use arrow::compute::{CastOptions, cast_with_options, concat_batches, sort_to_indices, take, take_record_batch};
+use arrow::compute::{
+    CastOptions, cast_with_options, concat_batches, sort_to_indices, take, take_record_batch,
+};
 use arrow::datatypes::FieldRef;
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::{SstInfo, TableDesc, TableWrite};
@@ -23,17 +25,31 @@ pub(super) async fn migrate(meta: &MetaHandle, objects: &ObjectStorage) -> Resul
     let Some(mut state) = meta.unmigrated() else { return Ok(()) };
     tracing::warn!("migrating the data of release 7d7718c");
     let catalog = eddyline_session::migrated_catalog(&state.catalog);
-    let source = Store::open(objects.clone(), StoreConfig { block_cache_bytes: 0, ..StoreConfig::default() }, meta.version()).await?;
+    let source = Store::open(
+        objects.clone(),
+        StoreConfig { block_cache_bytes: 0, ..StoreConfig::default() },
+        meta.version(),
+    )
+    .await?;
     for new in catalog.jobs.values().flat_map(|job| &job.graph.tables) {
-        let Some(old) = state.catalog.table(new.id).filter(|old| old.schema != new.schema) else { continue };
-        let files = rewrite(&source, objects, old, new).await.map_err(|e| e.context(format_args!("cannot migrate \"{}\"", old.name)))?;
+        let Some(old) = state.catalog.table(new.id).filter(|old| old.schema != new.schema) else {
+            continue;
+        };
+        let files = rewrite(&source, objects, old, new)
+            .await
+            .map_err(|e| e.context(format_args!("cannot migrate \"{}\"", old.name)))?;
         state.version.replace_rows(new.id, files);
     }
     state.catalog = catalog;
     meta.migrate(state).await
 }
 
-async fn rewrite(source: &Store, objects: &ObjectStorage, old: &TableDesc, new: &TableDesc) -> Result<Vec<SstInfo>> {
+async fn rewrite(
+    source: &Store,
+    objects: &ObjectStorage,
+    old: &TableDesc,
+    new: &TableDesc,
+) -> Result<Vec<SstInfo>> {
     source.register(old);
     let epoch = source.snapshot().committed(old.id);
     let mut rows = source.snapshot().scan(old.id, epoch, ScanOptions::default());
@@ -48,7 +64,8 @@ async fn rewrite(source: &Store, objects: &ObjectStorage, old: &TableDesc, new: 
             run.extend(batch);
         }
         if !run.is_empty() {
-            files.extend(write_run(objects, new, epoch, &concat_batches(&new.schema, &run)?).await?);
+            files
+                .extend(write_run(objects, new, epoch, &concat_batches(&new.schema, &run)?).await?);
         }
     }
     Ok(files)
@@ -67,10 +84,18 @@ fn converted(rows: &RecordBatch, table: &TableDesc) -> Result<RecordBatch> {
 }
 
 /// Keys are encoded again, because the type of a key column may have changed.
-async fn write_run(objects: &ObjectStorage, table: &TableDesc, epoch: Epoch, rows: &RecordBatch) -> Result<Vec<SstInfo>> {
-    let keys = table.key_codec()?.encode(rows.project(&table.key_columns())?.columns(), rows.num_rows())?;
+async fn write_run(
+    objects: &ObjectStorage,
+    table: &TableDesc,
+    epoch: Epoch,
+    rows: &RecordBatch,
+) -> Result<Vec<SstInfo>> {
+    let keys = table
+        .key_codec()?
+        .encode(rows.project(&table.key_columns())?.columns(), rows.num_rows())?;
     let order = sort_to_indices(&keys, None, None)?;
-    let (keys, rows) = (take(&keys, &order, None)?.as_binary().clone(), take_record_batch(rows, &order)?);
+    let (keys, rows) =
+        (take(&keys, &order, None)?.as_binary().clone(), take_record_batch(rows, &order)?);
     let scratch = Store::open(objects.clone(), StoreConfig::default(), Arc::default()).await?;
     scratch.register(table);
     scratch.write(epoch, TableWrite { table: table.id, keys, rows, tombstones: None })?;

@@ -81,13 +81,14 @@ pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 
 /// Returns at Ctrl-C or SIGTERM.
 pub async fn wait_for_signal() {
-    let mut terminate = match tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate()) {
-        Ok(signal) => signal,
-        Err(error) => {
-            tracing::error!(%error, "cannot listen for SIGTERM");
-            return;
-        }
-    };
+    let mut terminate =
+        match tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate()) {
+            Ok(signal) => signal,
+            Err(error) => {
+                tracing::error!(%error, "cannot listen for SIGTERM");
+                return;
+            }
+        };
     tokio::select! {
         _ = terminate.recv() => {}
         _ = tokio::signal::ctrl_c() => {}
@@ -102,7 +103,10 @@ impl Node {
         eddyline_udf::set_python_interpreter(&config.python);
         create_data_dir(&config.data_dir)?;
         let tls = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
-        let tls = tls.map(|files| ClusterTls::load(&files.certificate, &files.key, &files.authority)).transpose().map_err(plain)?;
+        let tls = tls
+            .map(|files| ClusterTls::load(&files.certificate, &files.key, &files.authority))
+            .transpose()
+            .map_err(plain)?;
         eddyline_objects::raise_open_file_limit();
         let open = if config.read_only { ObjectStorage::open_to_read } else { ObjectStorage::open };
         let objects = open(&config.store_url).map_err(plain)?;
@@ -112,26 +116,48 @@ impl Node {
         if config.restore.is_some() {
             restore::check_ports(&config)?;
         }
-        let core = Core::start(&config, Infrastructure::new(objects, RpcTransport::tcp(tls))).await?;
+        let core =
+            Core::start(&config, Infrastructure::new(objects, RpcTransport::tcp(tls))).await?;
         let meta = core.meta.clone();
         let stop = core.stop.clone();
         spawn::task("metrics-upkeep", async move {
             while clock::timeout(METRICS_UPKEEP_INTERVAL, stop.cancelled()).await.is_none() {
                 let catalog = meta.catalog();
-                eddyline_env::metrics::run_upkeep(|job| catalog.jobs.contains_key(&eddyline_types::JobId(job)));
+                eddyline_env::metrics::run_upkeep(|job| {
+                    catalog.jobs.contains_key(&eddyline_types::JobId(job))
+                });
             }
         });
         let pg_listen = core.roles.contains(&NodeRole::Frontend).then_some(config.pg_listen);
-        require_authentication(&config, core.frontend(), &pg_listen.into_iter().chain([config.http_listen]).collect::<Vec<_>>()).await?;
+        require_authentication(
+            &config,
+            core.frontend(),
+            &pg_listen.into_iter().chain([config.http_listen]).collect::<Vec<_>>(),
+        )
+        .await?;
         let mut pgwire = None;
         if let Some(address) = pg_listen {
-            spawn::task("health-monitor", core.stop.clone().run_until_cancelled_owned(core.frontend().clone().run_health_monitor()));
+            spawn::task(
+                "health-monitor",
+                core.stop
+                    .clone()
+                    .run_until_cancelled_owned(core.frontend().clone().run_health_monitor()),
+            );
             let stopped = Box::pin(core.stop.clone().cancelled_owned());
-            pgwire = Some(eddyline_pgwire::serve(&address.to_string(), core.frontend().clone(), stopped).await.map_err(plain)?);
+            pgwire = Some(
+                eddyline_pgwire::serve(&address.to_string(), core.frontend().clone(), stopped)
+                    .await
+                    .map_err(plain)?,
+            );
         }
-        let http = eddyline_http::serve(config.http_listen, core.frontend().clone(), &config.http_hosts, &config.http_origins)
-            .await
-            .map_err(plain)?;
+        let http = eddyline_http::serve(
+            config.http_listen,
+            core.frontend().clone(),
+            &config.http_hosts,
+            &config.http_origins,
+        )
+        .await
+        .map_err(plain)?;
         if !core.meta.wait_ready(JOBS_READY).await {
             tracing::warn!("some jobs are not running yet; see eddy_catalog.jobs");
         }
@@ -185,8 +211,16 @@ impl Node {
         crate::build_profile::warn_if_unoptimised();
         let (pg, is_alone) = (self.pg_address(), self.config.cluster.is_none());
         let roles: Vec<String> = self.core.roles.iter().map(ToString::to_string).collect();
-        let node = if is_alone { String::new() } else { format!(" node {} ({})", self.core.node, roles.join(", ")) };
-        println!("eddyline {}{node} is ready; data in {}", env!("CARGO_PKG_VERSION"), self.config.data_dir.display());
+        let node = if is_alone {
+            String::new()
+        } else {
+            format!(" node {} ({})", self.core.node, roles.join(", "))
+        };
+        println!(
+            "eddyline {}{node} is ready; data in {}",
+            env!("CARGO_PKG_VERSION"),
+            self.config.data_dir.display()
+        );
         if self.pgwire.is_some() {
             println!("  Postgres  postgres://root@{pg}/dev");
         }
@@ -224,18 +258,33 @@ fn create_data_dir(path: &Path) -> Result<()> {
 }
 
 /// Sets the initial password of `root`, and rejects non-loopback listeners without authentication, where every client would be a superuser.
-async fn require_authentication(config: &Config, frontend: &Frontend, addresses: &[SocketAddr]) -> Result<()> {
+async fn require_authentication(
+    config: &Config,
+    frontend: &Frontend,
+    addresses: &[SocketAddr],
+) -> Result<()> {
     // A restarted cluster already has its users, and needs no Raft write here.
-    if let Some(password) = config.root_password.as_ref().filter(|_| !frontend.catalog().requires_authentication()) {
-        frontend.set_first_password(password).await.map_err(|e| anyhow!("could not set the password of root: {e}"))?;
+    if let Some(password) =
+        config.root_password.as_ref().filter(|_| !frontend.catalog().requires_authentication())
+    {
+        frontend
+            .set_first_password(password)
+            .await
+            .map_err(|e| anyhow!("could not set the password of root: {e}"))?;
     }
-    let Some(open) = addresses.iter().find(|address| !address.ip().is_loopback()) else { return Ok(()) };
+    let Some(open) = addresses.iter().find(|address| !address.ip().is_loopback()) else {
+        return Ok(());
+    };
     if !frontend.is_open().await {
         return Ok(());
     }
     if config.allow_anybody {
-        tracing::warn!("authentication is disabled: any client that reaches {open} has full access");
+        tracing::warn!(
+            "authentication is disabled: any client that reaches {open} has full access"
+        );
         return Ok(());
     }
-    Err(anyhow!("{open} can be reached from other machines without authentication: set EDDYLINE_ROOT_PASSWORD, or pass --allow-anybody"))
+    Err(anyhow!(
+        "{open} can be reached from other machines without authentication: set EDDYLINE_ROOT_PASSWORD, or pass --allow-anybody"
+    ))
 }

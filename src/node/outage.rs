@@ -14,15 +14,23 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn probe(objects: &ObjectStorage) -> anyhow::Result<()> {
     match clock::timeout(RESPONSE_TIMEOUT, objects.probe()).await {
         Some(Ok(())) => {}
-        Some(Err(error)) if !is_unavailable(&error) => return Err(anyhow!("the object store cannot be used: {error}")),
-        Some(Err(error)) => tracing::warn!(%error, "the object store is unavailable; jobs will wait for it"),
-        None => tracing::warn!("the object store did not respond within {RESPONSE_TIMEOUT:?}; jobs will wait for it"),
+        Some(Err(error)) if !is_unavailable(&error) => {
+            return Err(anyhow!("the object store cannot be used: {error}"));
+        }
+        Some(Err(error)) => {
+            tracing::warn!(%error, "the object store is unavailable; jobs will wait for it")
+        }
+        None => tracing::warn!(
+            "the object store did not respond within {RESPONSE_TIMEOUT:?}; jobs will wait for it"
+        ),
     }
     Ok(())
 }
 
 /// Repeats an idempotent step of joining a cluster for as long as an outage lasts.
-pub(super) async fn wait_for_store<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
+pub(super) async fn wait_for_store<T, F: Future<Output = Result<T>>>(
+    step: impl Fn() -> F,
+) -> Result<T> {
     let warn = |error: &dyn std::fmt::Display| tracing::warn!(%error, "waiting for the object store before joining the cluster");
     let mut attempt = Box::pin(step());
     loop {
@@ -39,13 +47,15 @@ pub(super) async fn wait_for_store<T, F: Future<Output = Result<T>>>(step: impl 
 }
 
 fn is_unavailable(error: &Error) -> bool {
-    [SqlState::IO_ERROR, SqlState::DISK_FULL, SqlState::CANNOT_CONNECT_NOW].contains(&error.sqlstate())
+    [SqlState::IO_ERROR, SqlState::DISK_FULL, SqlState::CANNOT_CONNECT_NOW]
+        .contains(&error.sqlstate())
 }
 
 /// Whether the response blames the request, as for an expired token or a wrong region. opendal has the status only in its text.
 fn is_rejection(error: &Error) -> bool {
     let detail = error.detail().unwrap_or_default();
-    let status: Option<u16> = detail.split_once("{ status: ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
+    let status: Option<u16> =
+        detail.split_once("{ status: ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
     match status {
         // A timeout, a conflict, throttling, and R2's closed connection.
         Some(408 | 409 | 429 | 499) => false,

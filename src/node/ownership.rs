@@ -33,11 +33,19 @@ fn object(folder: &str, number: u64) -> String {
 
 async fn numbers(objects: &ObjectStorage, folder: &str) -> Result<Vec<u64>> {
     let listed = objects.list(folder).await?;
-    Ok(listed.iter().filter_map(|o| u64::from_str_radix(o.name.strip_prefix(folder)?, 16).ok()).collect())
+    Ok(listed
+        .iter()
+        .filter_map(|o| u64::from_str_radix(o.name.strip_prefix(folder)?, 16).ok())
+        .collect())
 }
 
 /// Writes `number`, then deletes `earlier`. Those are listed before the write, so a delayed caller never deletes a successor's object.
-async fn replace(objects: &ObjectStorage, folder: &str, number: u64, earlier: &[u64]) -> Result<()> {
+async fn replace(
+    objects: &ObjectStorage,
+    folder: &str,
+    number: u64,
+    earlier: &[u64],
+) -> Result<()> {
     objects.put(&object(folder, number), format!("{number:016x}").into()).await?;
     for other in earlier.iter().filter(|other| **other != number) {
         objects.delete(&object(folder, *other)).await?;
@@ -46,10 +54,14 @@ async fn replace(objects: &ObjectStorage, folder: &str, number: u64, earlier: &[
 }
 
 /// Repeats an idempotent step whose request or reply may have been lost.
-pub(super) async fn with_retries<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
+pub(super) async fn with_retries<T, F: Future<Output = Result<T>>>(
+    step: impl Fn() -> F,
+) -> Result<T> {
     for _ in 1..ATTEMPTS {
         match step().await {
-            Err(error) if error.kind() == ErrorKind::Unavailable => clock::sleep(CHECK_INTERVAL / 10).await,
+            Err(error) if error.kind() == ErrorKind::Unavailable => {
+                clock::sleep(CHECK_INTERVAL / 10).await
+            }
             done => return done,
         }
     }
@@ -110,9 +122,20 @@ pub(super) struct StoreOwnership {
 }
 
 impl StoreOwnership {
-    fn new(objects: &ObjectStorage, meta: &MetaHandle, data_dir: Option<PathBuf>, status: OwnershipStatus) -> Arc<Self> {
+    fn new(
+        objects: &ObjectStorage,
+        meta: &MetaHandle,
+        data_dir: Option<PathBuf>,
+        status: OwnershipStatus,
+    ) -> Arc<Self> {
         let (has_tried, status) = (AtomicBool::new(false), watch::channel(status).0);
-        Arc::new(StoreOwnership { objects: objects.clone(), meta: meta.clone(), data_dir, has_tried, status })
+        Arc::new(StoreOwnership {
+            objects: objects.clone(),
+            meta: meta.clone(),
+            data_dir,
+            has_tried,
+            status,
+        })
     }
 
     /// For a node that has found its cluster's mark.
@@ -126,7 +149,11 @@ impl StoreOwnership {
     }
 
     /// For a standalone server. An error: the store is not ours. An unavailable one is claimed later, by [`StoreOwnership::watch`].
-    pub(super) async fn claim(objects: &ObjectStorage, meta: &MetaHandle, config: &Config) -> Result<Arc<Self>> {
+    pub(super) async fn claim(
+        objects: &ObjectStorage,
+        meta: &MetaHandle,
+        config: &Config,
+    ) -> Result<Arc<Self>> {
         if let Some(name) = config.restore.as_deref().filter(|_| meta.cluster() == 0) {
             // A mistake must not fence the running owner.
             if !meta.catalog().relations.is_empty() {
@@ -137,7 +164,8 @@ impl StoreOwnership {
         } else {
             warn_if_ignored(config);
         }
-        let this = Self::new(objects, meta, Some(config.data_dir.clone()), OwnershipStatus::Unknown);
+        let this =
+            Self::new(objects, meta, Some(config.data_dir.clone()), OwnershipStatus::Unknown);
         match this.try_claim().await {
             Err(error) if error.kind() != ErrorKind::Unavailable => Err(error),
             _ => Ok(this),
@@ -170,17 +198,30 @@ impl StoreOwnership {
 
     /// Every attempt to start counts in the log, so a refused copy remembers its number: restarts must not make it the newest.
     fn refuse_old_copy(&self, starts: &[u64]) -> Result<()> {
-        let Some(file) = self.data_dir.as_ref().map(|dir| dir.join(REFUSED_START)) else { return Ok(()) };
-        let remembered: Option<u64> = std::fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
+        let Some(file) = self.data_dir.as_ref().map(|dir| dir.join(REFUSED_START)) else {
+            return Ok(());
+        };
+        let remembered: Option<u64> =
+            std::fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
         let own = remembered.unwrap_or_else(|| self.meta.leads());
-        let is_old = starts.iter().any(|start| *start > own || (*start == own && !self.has_tried.load(Ordering::Relaxed)));
+        let is_old = starts.iter().any(|start| {
+            *start > own || (*start == own && !self.has_tried.load(Ordering::Relaxed))
+        });
         let recorded = match (is_old, remembered) {
             (true, None) => std::fs::write(&file, own.to_string()),
             (false, Some(_)) => std::fs::remove_file(&file),
             (true, Some(_)) | (false, None) => Ok(()),
         };
-        recorded.map_err(|e| Error::user(SqlState::IO_ERROR, format!("cannot write {}: {e}", file.display())))?;
-        if is_old { Err(refused("the data directory is an old copy: the object store was used since with a newer one")) } else { Ok(()) }
+        recorded.map_err(|e| {
+            Error::user(SqlState::IO_ERROR, format!("cannot write {}: {e}", file.display()))
+        })?;
+        if is_old {
+            Err(refused(
+                "the data directory is an old copy: the object store was used since with a newer one",
+            ))
+        } else {
+            Ok(())
+        }
     }
 
     /// Asks the store whether it is still ours. An error of kind `Unavailable` leaves that open.
@@ -193,7 +234,10 @@ impl StoreOwnership {
             if numbers(&self.objects, folder).await?.iter().any(|other| *other != own) {
                 return Err(refused("another server has taken over the object store"));
             }
-            return Err(Error::unavailable(format!("object \"{}\" is missing", object(folder, own))));
+            return Err(Error::unavailable(format!(
+                "object \"{}\" is missing",
+                object(folder, own)
+            )));
         }
         Ok(())
     }
@@ -207,7 +251,9 @@ impl StoreOwnership {
                 Err(error) if error.sqlstate() == SqlState::OBJECT_IN_USE => {
                     return drop(self.status.send_replace(OwnershipStatus::Lost(error)));
                 }
-                Err(error) => tracing::debug!(%error, "could not verify ownership of the object store; retrying"),
+                Err(error) => {
+                    tracing::debug!(%error, "could not verify ownership of the object store; retrying")
+                }
                 Ok(()) => {}
             }
         }
@@ -221,12 +267,22 @@ impl StoreOwnership {
     /// Returns when the claim is complete.
     pub(super) async fn wait_held(&self) {
         // The sender lives as long as we do.
-        let _ = self.status.subscribe().wait_for(|status| matches!(status, OwnershipStatus::Held)).await;
+        let _ = self
+            .status
+            .subscribe()
+            .wait_for(|status| matches!(status, OwnershipStatus::Held))
+            .await;
     }
 
     /// Returns when another server owns the store.
     pub(super) async fn wait_lost(&self) -> Error {
-        match self.status.subscribe().wait_for(|status| matches!(status, OwnershipStatus::Lost(_))).await.as_deref() {
+        match self
+            .status
+            .subscribe()
+            .wait_for(|status| matches!(status, OwnershipStatus::Lost(_)))
+            .await
+            .as_deref()
+        {
             Ok(OwnershipStatus::Lost(error)) => error.clone(),
             // The sender lives as long as we do.
             Ok(OwnershipStatus::Unknown | OwnershipStatus::Held) | Err(_) => foreign(),

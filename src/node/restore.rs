@@ -23,13 +23,18 @@ const SKIPPED_STARTS: u64 = 1000;
 /// The state in a backup whose files all exist, with the version ID to continue from, and the backup's time.
 pub(super) async fn read_backup(objects: &ObjectStorage, target: &str) -> Result<(MetaState, u64)> {
     let (found, first_version) = with_retries(|| backup::read(objects, target)).await?;
-    let mut state = MetaState::decode(&found.state).map_err(|error| codec::unreadable("the backup", error))?;
+    let mut state =
+        MetaState::decode(&found.state).map_err(|error| codec::unreadable("the backup", error))?;
     Arc::make_mut(&mut state.version).id = state.version.id.max(first_version);
     Ok((state, found.created_ms))
 }
 
 /// Checks that the backup can be restored with these settings.
-pub(super) async fn check_backup(objects: &ObjectStorage, target: &str, config: &Config) -> Result<()> {
+pub(super) async fn check_backup(
+    objects: &ObjectStorage,
+    target: &str,
+    config: &Config,
+) -> Result<()> {
     let (state, _) = read_backup(objects, target).await?;
     config.tls.clone().map(ServerTls::load).transpose()?;
     config.secret_key.as_ref().map_or(Ok(()), |key| vault_for(&state.catalog, key).map(drop))
@@ -38,9 +43,15 @@ pub(super) async fn check_backup(objects: &ObjectStorage, target: &str, config: 
 /// Checks that the node's ports are free.
 pub(super) fn check_ports(config: &Config) -> anyhow::Result<()> {
     let cluster = config.cluster.as_ref();
-    let postgres = cluster.is_none_or(|cluster| cluster.roles.contains(&NodeRole::Frontend)).then_some(config.pg_listen);
-    for address in [postgres, Some(config.http_listen), cluster.map(|cluster| cluster.listen)].into_iter().flatten() {
-        std::net::TcpListener::bind(address).with_context(|| format!("cannot listen on {address}, so nothing was restored"))?;
+    let postgres = cluster
+        .is_none_or(|cluster| cluster.roles.contains(&NodeRole::Frontend))
+        .then_some(config.pg_listen);
+    for address in [postgres, Some(config.http_listen), cluster.map(|cluster| cluster.listen)]
+        .into_iter()
+        .flatten()
+    {
+        std::net::TcpListener::bind(address)
+            .with_context(|| format!("cannot listen on {address}, so nothing was restored"))?;
     }
     Ok(())
 }
@@ -48,10 +59,15 @@ pub(super) fn check_ports(config: &Config) -> anyhow::Result<()> {
 /// The vault of the setting `secret_key`, if it opens the catalog's secrets.
 pub(super) fn vault_for(catalog: &Catalog, key: &[u8]) -> Result<SecretVault> {
     let vault = SecretVault::of_key(key)?;
-    if catalog.secrets.is_empty() || catalog.secrets.values().any(|secret| vault.can_decrypt(secret)) {
+    if catalog.secrets.is_empty()
+        || catalog.secrets.values().any(|secret| vault.can_decrypt(secret))
+    {
         return Ok(vault);
     }
-    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "secret_key is not the key that the database's secrets were encrypted with"))
+    Err(Error::user(
+        SqlState::INVALID_PARAMETER_VALUE,
+        "secret_key is not the key that the database's secrets were encrypted with",
+    ))
 }
 
 /// A restored node may be restarted with the same settings, so this is no error.
@@ -64,7 +80,13 @@ pub(super) fn warn_if_ignored(config: &Config) {
 }
 
 /// Takes over the store and continues from a backup. Until the takeover the previous owner may change backups, so it is read afterwards.
-pub(super) async fn restore(objects: &ObjectStorage, meta: &MetaHandle, target: &str, owner: u64, key: Vec<u8>) -> Result<()> {
+pub(super) async fn restore(
+    objects: &ObjectStorage,
+    meta: &MetaHandle,
+    target: &str,
+    owner: u64,
+    key: Vec<u8>,
+) -> Result<()> {
     take_over(objects, owner).await?;
     let (mut state, backup_ms) = read_backup(objects, target).await?;
     state.leads = state.leads.max(last_start(objects).await? + SKIPPED_STARTS);
@@ -74,15 +96,30 @@ pub(super) async fn restore(objects: &ObjectStorage, meta: &MetaHandle, target: 
     meta.restore(&state, owner, key).await
 }
 
-async fn fork_of(objects: &ObjectStorage, state: &MetaState, backup_ms: u64) -> Result<TimelineFork> {
+async fn fork_of(
+    objects: &ObjectStorage,
+    state: &MetaState,
+    backup_ms: u64,
+) -> Result<TimelineFork> {
     let version = &state.version;
-    let committed = version.history.keys().filter_map(|table| Some((*table, *version.committed.get(table)?))).collect();
-    let mut fork =
-        TimelineFork { backup_ms, restored_ms: clock::unix_millis(), epoch: state.reserved, committed, ..TimelineFork::default() };
+    let committed = version
+        .history
+        .keys()
+        .filter_map(|table| Some((*table, *version.committed.get(table)?)))
+        .collect();
+    let mut fork = TimelineFork {
+        backup_ms,
+        restored_ms: clock::unix_millis(),
+        epoch: state.reserved,
+        committed,
+        ..TimelineFork::default()
+    };
     let store = Store::open(objects.clone(), StoreConfig::default(), version.clone()).await?;
     let jobs: Vec<_> = state.catalog.jobs.values().collect();
     for job in jobs {
-        fork.log_ends.extend(sink_log_end(&store, &job.graph).await?.map(|end| (ObjectId::from(job.id), end)));
+        fork.log_ends.extend(
+            sink_log_end(&store, &job.graph).await?.map(|end| (ObjectId::from(job.id), end)),
+        );
     }
     Ok(fork)
 }

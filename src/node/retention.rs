@@ -17,13 +17,16 @@ const TICK: Duration = Duration::from_secs(60);
 /// Retains changes for change feeds. The store calls back each time, because a cached result could be older than the version that it compacts.
 pub(crate) fn keep_changes(store: &Store, meta: &MetaHandle) {
     let catalog = meta.weak_catalog();
-    store.keep_changes(move || catalog().map(|catalog| catalog.kept_changes(clock::unix_millis())).unwrap_or_default());
+    store.keep_changes(move || {
+        catalog().map(|catalog| catalog.kept_changes(clock::unix_millis())).unwrap_or_default()
+    });
 }
 
 /// Expires error records and the tables of replaced relations until the future is dropped. Runs on compactors.
 pub(crate) async fn limit_errors(store: Store, meta: MetaHandle, retention: Duration) {
     loop {
-        let oldest = Epoch::from_millis(clock::unix_millis().saturating_sub(retention.as_millis() as u64));
+        let oldest =
+            Epoch::from_millis(clock::unix_millis().saturating_sub(retention.as_millis() as u64));
         match first_keys(&meta.catalog(), oldest) {
             Ok(keys) => store.forget_rows_below(keys),
             Err(error) => tracing::warn!(%error, "could not expire old error records"),
@@ -42,5 +45,12 @@ pub(crate) async fn limit_errors(store: Store, meta: MetaHandle, retention: Dura
 fn first_keys(catalog: &Catalog, oldest: Epoch) -> Result<BTreeMap<TableId, Vec<u8>>> {
     let epoch: ArrayRef = Arc::new(Int64Array::from(vec![oldest.0 as i64]));
     let tables = catalog.jobs.values().filter_map(|job| job.graph.table(job.graph.errors_table));
-    tables.map(|table| Ok((table.id, table.key_codec()?.encode(std::slice::from_ref(&epoch), 1)?.value(0).to_vec()))).collect()
+    tables
+        .map(|table| {
+            Ok((
+                table.id,
+                table.key_codec()?.encode(std::slice::from_ref(&epoch), 1)?.value(0).to_vec(),
+            ))
+        })
+        .collect()
 }

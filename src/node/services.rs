@@ -66,7 +66,9 @@ impl NodeServices {
     }
 
     fn worker(&self) -> Result<&StreamWorker> {
-        self.worker.get().ok_or_else(|| Error::new(ErrorKind::Unavailable, WRONG_NODE, "this node runs no shards"))
+        self.worker.get().ok_or_else(|| {
+            Error::new(ErrorKind::Unavailable, WRONG_NODE, "this node runs no shards")
+        })
     }
 }
 
@@ -81,7 +83,11 @@ impl RpcHandler for NodeServices {
                 let (worker, changes) = (self.worker()?, chunk_bytes::decode_changes(&payload)?);
                 let tables: Vec<ObjectId> = changes.iter().map(|(table, _)| *table).collect();
                 if !worker.has_queues(&tables) {
-                    return Err(Error::new(ErrorKind::Unavailable, WRONG_NODE, "the table is on another node"));
+                    return Err(Error::new(
+                        ErrorKind::Unavailable,
+                        WRONG_NODE,
+                        "the table is on another node",
+                    ));
                 }
                 return Ok(codec::encode(&worker.write(changes).await?)?.into());
             }
@@ -92,7 +98,11 @@ impl RpcHandler for NodeServices {
                 return Ok(codec::encode(&self.store()?.stats())?.into());
             }
             if method == WAIT_FOR_OPTIONS {
-                return self.applied_options.wait_for(codec::decode(&payload)?).await.map(|()| Bytes::new());
+                return self
+                    .applied_options
+                    .wait_for(codec::decode(&payload)?)
+                    .await
+                    .map(|()| Bytes::new());
             }
             if method == DELAYS {
                 return Ok(codec::encode(&self.worker()?.delays())?.into());
@@ -110,7 +120,12 @@ impl RpcHandler for NodeServices {
         })
     }
 
-    fn stream<'a>(&'a self, method: u32, opening: Bytes, stream: &'a mut RpcStream) -> BoxFuture<'a, Result<()>> {
+    fn stream<'a>(
+        &'a self,
+        method: u32,
+        opening: Bytes,
+        stream: &'a mut RpcStream,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             if method == EXCHANGE {
                 return self.worker()?.serve_exchange(stream).await;
@@ -119,7 +134,9 @@ impl RpcHandler for NodeServices {
                 return serve_compaction(self.store()?, stream).await;
             }
             if method == LOCKS {
-                let locks = self.locks.get().ok_or_else(|| Error::new(ErrorKind::Unavailable, WRONG_NODE, "this node runs no shards"))?;
+                let locks = self.locks.get().ok_or_else(|| {
+                    Error::new(ErrorKind::Unavailable, WRONG_NODE, "this node runs no shards")
+                })?;
                 return locks.serve(&opening, stream).await;
             }
             match &self.member {
@@ -141,7 +158,9 @@ struct RejectingHandler;
 
 impl RpcHandler for RejectingHandler {
     fn call(&self, method: u32, _: Bytes) -> BoxFuture<'_, Result<Bytes>> {
-        Box::pin(async move { Err(Error::internal(format!("method {method} is not served over this connection"))) })
+        Box::pin(async move {
+            Err(Error::internal(format!("method {method} is not served over this connection")))
+        })
     }
 }
 
@@ -158,7 +177,11 @@ impl PeerDirectory for PeerPool {
         let mut peers = self.peers.lock();
         let known = peers.get(&node).filter(|peer| peer.address() == address).cloned();
         Some(known.unwrap_or_else(|| {
-            let peer = RpcPeer::new(address, self.own.clone().to(node.0.into()), Arc::new(RejectingHandler));
+            let peer = RpcPeer::new(
+                address,
+                self.own.clone().to(node.0.into()),
+                Arc::new(RejectingHandler),
+            );
             peers.insert(node, peer.clone());
             peer
         }))

@@ -47,19 +47,39 @@ impl NodeContext {
         }
         if let Some(backup) = config.restore.as_ref().filter(|_| config.read_only) {
             let (state, _) = read_backup(&infrastructure.objects, backup).await.map_err(plain)?;
-            let meta = MetaHandle::open_backup(&config.data_dir, meta_config(config), state).map_err(plain)?;
+            let meta = MetaHandle::open_backup(&config.data_dir, meta_config(config), state)
+                .map_err(plain)?;
             let ownership = StoreOwnership::unclaimed(&infrastructure.objects, &meta);
             let vault = open_vault(config, &meta)?;
-            return Ok(NodeContext { node: NodeId::default(), roles: vec![NodeRole::Frontend], meta, ownership, vault, peers: None });
+            return Ok(NodeContext {
+                node: NodeId::default(),
+                roles: vec![NodeRole::Frontend],
+                meta,
+                ownership,
+                vault,
+                peers: None,
+            });
         }
         let meta = MetaHandle::open(&config.data_dir, meta_config(config)).await.map_err(plain)?;
-        let ownership = StoreOwnership::claim(&infrastructure.objects, &meta, config).await.map_err(plain)?;
+        let ownership =
+            StoreOwnership::claim(&infrastructure.objects, &meta, config).await.map_err(plain)?;
         migration::migrate(&meta, &infrastructure.objects).await.map_err(plain)?;
         let vault = open_vault(config, &meta)?;
-        Ok(NodeContext { node: NodeId::default(), roles: NodeRole::ALL.into(), meta, ownership, vault, peers: None })
+        Ok(NodeContext {
+            node: NodeId::default(),
+            roles: NodeRole::ALL.into(),
+            meta,
+            ownership,
+            vault,
+            peers: None,
+        })
     }
 
-    async fn join(config: &Config, cluster: &ClusterConfig, infrastructure: &Infrastructure) -> Result<Self> {
+    async fn join(
+        config: &Config,
+        cluster: &ClusterConfig,
+        infrastructure: &Infrastructure,
+    ) -> Result<Self> {
         let Infrastructure { objects, transport, .. } = infrastructure;
         let info = NodeInfo {
             address: cluster.advertise.clone(),
@@ -67,10 +87,17 @@ impl NodeContext {
             version: env!("CARGO_PKG_VERSION").into(),
             started_ms: clock::unix_millis(),
             is_drained: false,
-            client_address: cluster.roles.contains(&NodeRole::Frontend).then(|| config.pg_listen.to_string()),
+            client_address: cluster
+                .roles
+                .contains(&NodeRole::Frontend)
+                .then(|| config.pg_listen.to_string()),
         };
-        let mut identity = NodeIdentity::find(config, objects, cluster, transport, &info, JOIN_WAIT).await?;
-        let local = LocalEndpoint::new(Hello::new(identity.name(), identity.node.0.into()), transport.clone());
+        let mut identity =
+            NodeIdentity::find(config, objects, cluster, transport, &info, JOIN_WAIT).await?;
+        let local = LocalEndpoint::new(
+            Hello::new(identity.name(), identity.node.0.into()),
+            transport.clone(),
+        );
         let leader = LeaderClient::new(local.clone(), cluster.meta.clone());
         let membership = ClusterMembership {
             cluster: identity.name(),
@@ -80,10 +107,18 @@ impl NodeContext {
             address: cluster.advertise.clone(),
             transport: transport.clone(),
         };
-        let (meta, member) =
-            MetaHandle::in_cluster(&config.data_dir, meta_config(config), leader.clone(), membership).await.map_err(plain)?;
+        let (meta, member) = MetaHandle::in_cluster(
+            &config.data_dir,
+            meta_config(config),
+            leader.clone(),
+            membership,
+        )
+        .await
+        .map_err(plain)?;
         let services = Arc::new(NodeServices::new(member.clone()));
-        let server = RpcServer::start(&cluster.listen.to_string(), local.clone(), services.clone()).await.map_err(plain)?;
+        let server = RpcServer::start(&cluster.listen.to_string(), local.clone(), services.clone())
+            .await
+            .map_err(plain)?;
         tokio::select! {
             established = identity.establish(&meta, &leader, objects, info, JOIN_WAIT) => established?,
             error = meta.wait_halted() => return Err(plain(error)),
@@ -94,16 +129,31 @@ impl NodeContext {
         }
         let vault = open_vault(config, &meta)?;
         let ownership = StoreOwnership::of_cluster(objects, &meta);
-        let peers = ClusterConnections { leader, nodes: Arc::new(PeerPool::new(meta.clone(), local)), services, _server: server };
-        Ok(NodeContext { node: identity.node, roles: cluster.roles.clone(), meta, ownership, vault, peers: Some(peers) })
+        let peers = ClusterConnections {
+            leader,
+            nodes: Arc::new(PeerPool::new(meta.clone(), local)),
+            services,
+            _server: server,
+        };
+        Ok(NodeContext {
+            node: identity.node,
+            roles: cluster.roles.clone(),
+            meta,
+            ownership,
+            vault,
+            peers: Some(peers),
+        })
     }
 }
 
 /// The key of the secrets is the setting, else the cluster's, else a file in the data directory.
 fn open_vault(config: &Config, meta: &MetaHandle) -> Result<Arc<SecretVault>> {
     let Some(key) = &config.secret_key else {
-        let vault =
-            if meta.is_standalone() { SecretVault::open(&config.data_dir.join("secret.key")) } else { SecretVault::of_key(&meta.key()) };
+        let vault = if meta.is_standalone() {
+            SecretVault::open(&config.data_dir.join("secret.key"))
+        } else {
+            SecretVault::of_key(&meta.key())
+        };
         return Ok(Arc::new(vault.map_err(plain)?));
     };
     ensure!(
@@ -121,5 +171,10 @@ fn meta_config(config: &Config) -> MetaConfig {
         ..CoordinatorConfig::default()
     };
     let epochs_tell_time = !config.time_travel_retention.is_zero();
-    MetaConfig { coordinator, parallelism: config.parallelism, epochs_tell_time, ..MetaConfig::default() }
+    MetaConfig {
+        coordinator,
+        parallelism: config.parallelism,
+        epochs_tell_time,
+        ..MetaConfig::default()
+    }
 }

@@ -31,7 +31,13 @@ pub struct ComputeStats {
 impl ComputeStats {
     /// The statistics of the local worker.
     pub fn of(worker: &StreamWorker) -> Self {
-        ComputeStats { jobs: worker.stats(), shards: worker.shards(), sources: worker.sources(), sinks: worker.sinks(), delays: Vec::new() }
+        ComputeStats {
+            jobs: worker.stats(),
+            shards: worker.shards(),
+            sources: worker.sources(),
+            sinks: worker.sinks(),
+            delays: Vec::new(),
+        }
     }
 
     fn add(&mut self, other: ComputeStats) {
@@ -52,16 +58,28 @@ impl ComputeStats {
 
     /// Fetches and merges the statistics of all compute nodes.
     pub async fn of_all(meta: &MetaHandle, nodes: &PeerPool) -> Self {
-        let computes: Vec<NodeId> =
-            meta.nodes().into_iter().filter(|(_, node)| node.has_role(NodeRole::Compute)).map(|(id, _)| id).collect();
+        let computes: Vec<NodeId> = meta
+            .nodes()
+            .into_iter()
+            .filter(|(_, node)| node.has_role(NodeRole::Compute))
+            .map(|(id, _)| id)
+            .collect();
         let ask = async |node: NodeId| -> Result<Option<ComputeStats>> {
             let Some(peer) = nodes.peer(node) else { return Ok(None) };
             let call = |method| peer.call(method, Bytes::new(), FETCH_TIMEOUT);
             let (stats, delays) = futures::future::join(call(STATS), call(DELAYS)).await;
-            Ok(Some(ComputeStats { delays: delays.and_then(|bytes| codec::decode(&bytes)).unwrap_or_default(), ..codec::decode(&stats?)? }))
+            Ok(Some(ComputeStats {
+                delays: delays.and_then(|bytes| codec::decode(&bytes)).unwrap_or_default(),
+                ..codec::decode(&stats?)?
+            }))
         };
         let mut all = ComputeStats::default();
-        join_all(computes.into_iter().map(ask)).await.into_iter().flatten().flatten().for_each(|stats| all.add(stats));
+        join_all(computes.into_iter().map(ask))
+            .await
+            .into_iter()
+            .flatten()
+            .flatten()
+            .for_each(|stats| all.add(stats));
         all
     }
 }

@@ -63,7 +63,12 @@ struct CompactorLoad {
 }
 
 impl StorePool {
-    pub(super) fn new(node: NodeId, store: Store, meta: MetaHandle, peers: Option<Arc<PeerPool>>) -> Arc<Self> {
+    pub(super) fn new(
+        node: NodeId,
+        store: Store,
+        meta: MetaHandle,
+        peers: Option<Arc<PeerPool>>,
+    ) -> Arc<Self> {
         Arc::new(StorePool { node, store, meta, peers, loads: Mutex::default() })
     }
 
@@ -74,20 +79,28 @@ impl StorePool {
     /// The other nodes with one of these roles. None while a node of an earlier release takes part.
     fn others(&self, roles: &[NodeRole]) -> Vec<NodeId> {
         let is_enabled = self.meta.version().codec >= codec::DISTRIBUTED_COMPACTION;
-        let nodes = self
-            .meta
-            .nodes()
-            .into_iter()
-            .filter(|(id, node)| is_enabled && *id != self.node && roles.iter().any(|role| node.has_role(*role)));
+        let nodes = self.meta.nodes().into_iter().filter(|(id, node)| {
+            is_enabled && *id != self.node && roles.iter().any(|role| node.has_role(*role))
+        });
         nodes.map(|(id, _)| id).collect()
     }
 
     /// Returns the answers that arrive in time.
-    async fn broadcast(&self, roles: &[NodeRole], method: u32, payload: &Bytes) -> Vec<(NodeId, Bytes)> {
+    async fn broadcast(
+        &self,
+        roles: &[NodeRole],
+        method: u32,
+        payload: &Bytes,
+    ) -> Vec<(NodeId, Bytes)> {
         let call = |node| async move {
             let peer = self.peers.as_ref()?.peer(node)?;
             // The call's own timeout would close the connection, which exchanges share.
-            Some((node, clock::timeout(BROADCAST_WAIT, peer.call(method, payload.clone(), RPC_TIMEOUT)).await?.ok()?))
+            Some((
+                node,
+                clock::timeout(BROADCAST_WAIT, peer.call(method, payload.clone(), RPC_TIMEOUT))
+                    .await?
+                    .ok()?,
+            ))
         };
         join_all(self.others(roles).into_iter().map(call)).await.into_iter().flatten().collect()
     }
@@ -100,20 +113,32 @@ impl StorePool {
             && let Ok(payload) = codec::encode(&files)
         {
             let own = clock::timeout(BROADCAST_WAIT, self.store.refill(&files));
-            join(own, self.broadcast(&[NodeRole::Compute, NodeRole::Frontend], REFILL, &payload.into())).await;
+            join(
+                own,
+                self.broadcast(&[NodeRole::Compute, NodeRole::Frontend], REFILL, &payload.into()),
+            )
+            .await;
         }
     }
 
     pub(super) async fn stats(&self) -> Vec<(NodeId, StoreStats)> {
         let answers = self.broadcast(&NodeRole::ALL, STORE_STATS, &Bytes::new()).await.into_iter();
-        answers.filter_map(|(node, bytes)| Some((node, codec::decode(&bytes).ok()?))).chain([(self.node, self.store.stats())]).collect()
+        answers
+            .filter_map(|(node, bytes)| Some((node, codec::decode(&bytes).ok()?)))
+            .chain([(self.node, self.store.stats())])
+            .collect()
     }
 
     /// This node, and the other compactors that have not failed lately.
     fn compactors(&self) -> Vec<NodeId> {
         let others = self.others(&[NodeRole::Compactor]);
         let loads = self.loads.lock();
-        let is_up = |node: &NodeId| loads.get(node).and_then(|load| load.failed_at).is_none_or(|at| at.elapsed() > FAILURE_PAUSE);
+        let is_up = |node: &NodeId| {
+            loads
+                .get(node)
+                .and_then(|load| load.failed_at)
+                .is_none_or(|at| at.elapsed() > FAILURE_PAUSE)
+        };
         others.into_iter().filter(is_up).chain([self.node]).collect()
     }
 
@@ -121,8 +146,14 @@ impl StorePool {
     fn assign(&self, excluded: &[NodeId]) -> (NodeId, Arc<()>) {
         let compactors = self.compactors();
         let mut loads = self.loads.lock();
-        let load_of = |node: &NodeId| loads.get(node).map(|load| (Arc::strong_count(&load.running), load.assigned_at));
-        let node = compactors.into_iter().filter(|node| !excluded.contains(node)).min_by_key(load_of).unwrap_or(self.node);
+        let load_of = |node: &NodeId| {
+            loads.get(node).map(|load| (Arc::strong_count(&load.running), load.assigned_at))
+        };
+        let node = compactors
+            .into_iter()
+            .filter(|node| !excluded.contains(node))
+            .min_by_key(load_of)
+            .unwrap_or(self.node);
         let load = loads.entry(node).or_default();
         load.assigned_at = Some(clock::now());
         (node, load.running.clone())
@@ -130,7 +161,13 @@ impl StorePool {
 
     async fn execute_on(&self, node: NodeId, work: &Subcompaction) -> Result<Vec<SstInfo>> {
         let gone = || Error::unavailable(format!("compactor {node} is gone"));
-        let connection = self.peers.as_ref().and_then(|peers| peers.peer(node)).ok_or_else(gone)?.connection().await?;
+        let connection = self
+            .peers
+            .as_ref()
+            .and_then(|peers| peers.peer(node))
+            .ok_or_else(gone)?
+            .connection()
+            .await?;
         let mut stream = connection.open(COMPACT, Bytes::new(), RPC_TIMEOUT).await?;
         let (sender, mut receiver) = stream.split();
         sender.send_long(&[&codec::encode(work)?], RPC_TIMEOUT).await?;
@@ -155,7 +192,9 @@ impl CompactionExecutor for StorePool {
                 }
                 match self.execute_on(node, &work).await {
                     Ok(files) => return Ok(files),
-                    Err(error) => tracing::info!(%node, %error, "a compactor failed; trying another"),
+                    Err(error) => {
+                        tracing::info!(%node, %error, "a compactor failed; trying another")
+                    }
                 }
                 self.loads.lock().entry(node).or_default().failed_at = Some(clock::now());
                 failed.push(node);

@@ -12,7 +12,10 @@ use eddyline_protocol::control::StatsByJob;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::{BarrierKind, StoreVersion};
 use eddyline_raft_meta::{BarrierRecord, MetaHandle, MetaStatus};
-use eddyline_serving::system::{BarrierRow, DomainRow, NodeRow, OperatorRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState};
+use eddyline_serving::system::{
+    BarrierRow, DomainRow, NodeRow, OperatorRow, SettingRow, ShardRow, SinkRow, SourceRow,
+    SystemState,
+};
 use eddyline_store::StoreStats;
 use eddyline_store::backup::{self, BackupInfo};
 use eddyline_types::NodeId;
@@ -70,8 +73,20 @@ impl NodeSystemState {
         let is_cluster_wide = is_frontend && others.is_some();
         let cache = Arc::new(Mutex::new(StatusCache::default()));
         let stop = CancellationToken::new();
-        spawn::task("system-state", refresh(meta.clone(), others.clone().filter(|_| is_cluster_wide), cache.clone(), stop.clone()));
-        let settings = config.rows().into_iter().map(|(name, value)| SettingRow { name, value, source: String::new() }).collect();
+        spawn::task(
+            "system-state",
+            refresh(
+                meta.clone(),
+                others.clone().filter(|_| is_cluster_wide),
+                cache.clone(),
+                stop.clone(),
+            ),
+        );
+        let settings = config
+            .rows()
+            .into_iter()
+            .map(|(name, value)| SettingRow { name, value, source: String::new() })
+            .collect();
         NodeSystemState {
             meta,
             worker,
@@ -92,7 +107,11 @@ impl NodeSystemState {
     }
 
     /// Reads statistics from the local worker or from the cluster-wide cache.
-    fn stats<T>(&self, own: impl FnOnce(&StreamWorker) -> T, of_all: impl FnOnce(&ComputeStats) -> T) -> T {
+    fn stats<T>(
+        &self,
+        own: impl FnOnce(&StreamWorker) -> T,
+        of_all: impl FnOnce(&ComputeStats) -> T,
+    ) -> T {
         match &self.worker {
             Some(worker) if !self.is_cluster_wide => own(worker),
             _ => self.with(|cache| of_all(&cache.stats)),
@@ -115,7 +134,12 @@ async fn fetch_stats(meta: &MetaHandle, others: Option<&PeerPool>, cache: &Mutex
     }
 }
 
-async fn refresh(meta: MetaHandle, others: Option<Arc<PeerPool>>, cache: Arc<Mutex<StatusCache>>, stop: CancellationToken) {
+async fn refresh(
+    meta: MetaHandle,
+    others: Option<Arc<PeerPool>>,
+    cache: Arc<Mutex<StatusCache>>,
+    stop: CancellationToken,
+) {
     loop {
         fetch_stats(&meta, others.as_deref(), &cache).await;
         let (status, barriers) = (meta.status().await, meta.barriers().await);
@@ -134,15 +158,30 @@ async fn refresh(meta: MetaHandle, others: Option<Arc<PeerPool>>, cache: Arc<Mut
 impl SystemState for NodeSystemState {
     fn refresh(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            clock::timeout(QUERY_WAIT, fetch_stats(&self.meta, self.others.as_deref().filter(|_| self.is_cluster_wide), &self.cache)).await;
+            clock::timeout(
+                QUERY_WAIT,
+                fetch_stats(
+                    &self.meta,
+                    self.others.as_deref().filter(|_| self.is_cluster_wide),
+                    &self.cache,
+                ),
+            )
+            .await;
         })
     }
 
     fn fetch_cluster(&self) -> BoxFuture<'_, Option<Arc<dyn SystemState>>> {
         Box::pin(async {
             let nodes = self.others.as_deref().filter(|_| !self.is_cluster_wide)?;
-            let cache = StatusCache { stats: ComputeStats::of_all(&self.meta, nodes).await, ..StatusCache::default() };
-            let state = NodeSystemState { is_cluster_wide: true, cache: Arc::new(Mutex::new(cache)), ..self.clone() };
+            let cache = StatusCache {
+                stats: ComputeStats::of_all(&self.meta, nodes).await,
+                ..StatusCache::default()
+            };
+            let state = NodeSystemState {
+                is_cluster_wide: true,
+                cache: Arc::new(Mutex::new(cache)),
+                ..self.clone()
+            };
             Some(Arc::new(state) as Arc<dyn SystemState>)
         })
     }
@@ -179,8 +218,14 @@ impl SystemState for NodeSystemState {
     }
 
     fn sources(&self) -> Vec<SourceRow> {
-        let row =
-            |s: SourceDetail| SourceRow { source: s.source, job: s.job, split: s.split, offset: s.offset, end: s.end, outage: s.outage };
+        let row = |s: SourceDetail| SourceRow {
+            source: s.source,
+            job: s.job,
+            split: s.split,
+            offset: s.offset,
+            end: s.end,
+            outage: s.outage,
+        };
         self.stats(StreamWorker::sources, |f| f.sources.clone()).into_iter().map(row).collect()
     }
 
@@ -201,7 +246,8 @@ impl SystemState for NodeSystemState {
     }
 
     fn meta_lost_at(&self) -> Option<u64> {
-        Some(self.with(|cache| cache.status_ms).max(self.started_ms)).filter(|last| last + UNREACHABLE_AFTER_MS < clock::unix_millis())
+        Some(self.with(|cache| cache.status_ms).max(self.started_ms))
+            .filter(|last| last + UNREACHABLE_AFTER_MS < clock::unix_millis())
     }
 
     fn domains(&self) -> Vec<DomainRow> {
@@ -261,13 +307,17 @@ impl SystemState for NodeSystemState {
     fn nodes(&self) -> Vec<NodeRow> {
         let nodes = self.meta.nodes();
         if !nodes.is_empty() {
-            let (leader, heard_ms) = self.with(|cache| cache.status.as_ref().map(|s| (s.leader, s.heard_ms.clone()))).unwrap_or_default();
+            let (leader, heard_ms) = self
+                .with(|cache| cache.status.as_ref().map(|s| (s.leader, s.heard_ms.clone())))
+                .unwrap_or_default();
             let row = |(id, node): (NodeId, NodeInfo)| NodeRow {
                 id: id.0.into(),
                 roles: node.roles.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
                 state: match leader {
                     None => "unknown".into(),
-                    _ if heard_ms.get(&id).is_none_or(|ago| *ago > UNREACHABLE_AFTER_MS) => "away".into(),
+                    _ if heard_ms.get(&id).is_none_or(|ago| *ago > UNREACHABLE_AFTER_MS) => {
+                        "away".into()
+                    }
                     Some(leader) if leader == u64::from(id.0) => "leader".into(),
                     Some(_) if node.is_drained => "drained".into(),
                     Some(_) if node.has_role(NodeRole::Meta) => "follower".into(),

@@ -94,9 +94,17 @@ impl CachedObject {
     /// Reads the page map of a file named `tick-size-name`. Returns the object's name too.
     fn load(path: &Path) -> Option<(String, Self)> {
         let mut parts = path.file_name()?.to_str()?.splitn(3, '-');
-        let (tick, size_bytes): (u64, u64) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let (tick, size_bytes): (u64, u64) =
+            (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         let file = File::open(path).ok()?;
-        let mut marks = vec![0; file.metadata().ok()?.len().checked_sub(size_bytes)?.min(size_bytes.div_ceil(PAGE_BYTES)) as usize];
+        let mut marks = vec![
+            0;
+            file.metadata()
+                .ok()?
+                .len()
+                .checked_sub(size_bytes)?
+                .min(size_bytes.div_ceil(PAGE_BYTES)) as usize
+        ];
         file.read_exact_at(&mut marks, size_bytes).ok()?;
         let object = CachedObject::new(path.to_owned(), size_bytes, tick);
         object.mark((0..).zip(marks).filter(|(_, mark)| *mark == PRESENT).map(|(page, _)| page));
@@ -113,7 +121,9 @@ impl CachedObject {
 
     pub(crate) fn holds(&self, range: &Range<u64>) -> bool {
         self.cached_bytes.load(Relaxed) == self.size_bytes
-            || pages_of(range).all(|page| self.pages.get(page as usize).is_some_and(|is_present| is_present.load(Relaxed)))
+            || pages_of(range).all(|page| {
+                self.pages.get(page as usize).is_some_and(|is_present| is_present.load(Relaxed))
+            })
     }
 
     /// `None`: the file cannot be read.
@@ -123,7 +133,11 @@ impl CachedObject {
         {
             self.file.set(file).ok();
         }
-        match self.file.get().and_then(|file| ranges.iter().map(|range| file.read_resident(range)).collect()) {
+        match self
+            .file
+            .get()
+            .and_then(|file| ranges.iter().map(|range| file.read_resident(range)).collect())
+        {
             None => local::read(self.path.clone(), "", ranges).await.ok(),
             resident => resident,
         }
@@ -138,14 +152,20 @@ impl CachedObject {
 
 impl CacheIndex {
     fn remove(&mut self, name: &str) -> Option<Arc<CachedObject>> {
-        self.objects.remove(name).inspect(|object| self.used_bytes -= object.cached_bytes.load(Relaxed))
+        self.objects
+            .remove(name)
+            .inspect(|object| self.used_bytes -= object.cached_bytes.load(Relaxed))
     }
 
     /// Returns the evicted objects, whose files are to be deleted without the lock.
     fn shrink_to(&mut self, bytes: u64) -> Vec<Arc<CachedObject>> {
         let evict_oldest = || {
             let candidates = (self.used_bytes > bytes).then_some(&self.objects)?;
-            let name = candidates.iter().min_by_key(|(_, object)| object.last_use.load(Relaxed))?.0.clone();
+            let name = candidates
+                .iter()
+                .min_by_key(|(_, object)| object.last_use.load(Relaxed))?
+                .0
+                .clone();
             self.remove(&name)
         };
         std::iter::from_fn(evict_oldest).collect()
@@ -162,7 +182,9 @@ fn delete_unusable(path: &Path) {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     match name.splitn(3, '-').collect::<Vec<_>>()[..] {
         ["pages", size] if size.parse::<u64>().is_ok() => drop(fs::remove_dir_all(path)),
-        [tick, _, object] if tick.parse::<u64>().is_ok() && object.contains('+') => drop(fs::remove_file(path)),
+        [tick, _, object] if tick.parse::<u64>().is_ok() && object.contains('+') => {
+            drop(fs::remove_file(path))
+        }
         _ => {}
     }
 }
@@ -183,10 +205,12 @@ impl DiskCache {
                 None => delete_unusable(&path),
             }
         }
-        let capacity_bytes = capacity_bytes.unwrap_or((free_bytes(&folder)? + index.used_bytes) / FREE_SPACE_DIVISOR);
+        let capacity_bytes = capacity_bytes
+            .unwrap_or((free_bytes(&folder)? + index.used_bytes) / FREE_SPACE_DIVISOR);
         delete_files(index.shrink_to(capacity_bytes));
         let counter = |outcome| metrics::counter!("eddyline_store_cache_lookups_total", "kind" => "disk", "outcome" => outcome);
-        let lookups = ["miss", "hit"].map(|outcome: &'static str| (AtomicU64::new(0), counter(outcome)));
+        let lookups =
+            ["miss", "hit"].map(|outcome: &'static str| (AtomicU64::new(0), counter(outcome)));
         Ok(DiskCache {
             folder,
             capacity_bytes,
@@ -200,7 +224,11 @@ impl DiskCache {
     pub(crate) fn object(&self, name: &str) -> Option<Arc<CachedObject>> {
         let mut index = self.index.lock();
         index.ticks += 1;
-        index.objects.get(name).inspect(|object| object.last_use.store(index.ticks, Relaxed)).cloned()
+        index
+            .objects
+            .get(name)
+            .inspect(|object| object.last_use.store(index.ticks, Relaxed))
+            .cloned()
     }
 
     pub(crate) fn count_lookups(&self, is_hit: bool, count: usize) {
@@ -211,20 +239,31 @@ impl DiskCache {
 
     pub(crate) fn stats(&self) -> DiskCacheStats {
         let [misses, hits] = self.lookups.each_ref().map(|(total, _)| total.load(Relaxed));
-        DiskCacheStats { capacity_bytes: self.capacity_bytes, used_bytes: self.index.lock().used_bytes, hits, misses }
+        DiskCacheStats {
+            capacity_bytes: self.capacity_bytes,
+            used_bytes: self.index.lock().used_bytes,
+            hits,
+            misses,
+        }
     }
 
     /// Whether pages that a reader has fetched are to be cached. See [`SCAN_READ_BYTES`].
     pub(crate) fn admits(&self, name: &str, span: &Range<u64>) -> bool {
         let bytes = span.end - span.start;
-        let Some(object) = self.object(name).filter(|_| bytes >= SCAN_READ_BYTES) else { return true };
-        let seen = pages_of(span).filter_map(|page| object.scanned.get(page as usize)).filter(|flag| flag.swap(true, Relaxed));
+        let Some(object) = self.object(name).filter(|_| bytes >= SCAN_READ_BYTES) else {
+            return true;
+        };
+        let seen = pages_of(span)
+            .filter_map(|page| object.scanned.get(page as usize))
+            .filter(|flag| flag.swap(true, Relaxed));
         // The first and the last page may be shared with the neighbouring reads.
         if seen.count() > 2 {
             return true;
         }
         let mut budget = self.scan_budget.lock();
-        let left = (budget.0 + budget.1.elapsed().as_secs_f64() * SCAN_BYTES_PER_SECOND).min(SCAN_BURST_BYTES) - bytes as f64;
+        let left = (budget.0 + budget.1.elapsed().as_secs_f64() * SCAN_BYTES_PER_SECOND)
+            .min(SCAN_BURST_BYTES)
+            - bytes as f64;
         if left >= 0.0 {
             *budget = (left, clock::now());
         }
@@ -235,7 +274,8 @@ impl DiskCache {
     pub(crate) async fn evict_deleted(&self) {
         let mut objects = self.index.lock().objects.clone();
         let find = move || {
-            objects.retain(|_, object| object.cached_bytes.load(Relaxed) > 0 && !object.path.exists());
+            objects
+                .retain(|_, object| object.cached_bytes.load(Relaxed) > 0 && !object.path.exists());
             objects
         };
         let deleted = spawn::blocking(find).await.unwrap_or_default();
@@ -243,29 +283,47 @@ impl DiskCache {
     }
 
     /// Stores whole pages of an object, if there is room.
-    pub(crate) async fn insert(self: &Arc<Self>, name: &str, size_bytes: u64, offset: u64, bytes: Bytes) {
+    pub(crate) async fn insert(
+        self: &Arc<Self>,
+        name: &str,
+        size_bytes: u64,
+        offset: u64,
+        bytes: Bytes,
+    ) {
         let cache = self.clone();
         let name = name.to_owned();
-        if let Ok(Err(error)) = spawn::blocking(move || cache.write(&name, size_bytes, offset, &bytes)).await {
+        if let Ok(Err(error)) =
+            spawn::blocking(move || cache.write(&name, size_bytes, offset, &bytes)).await
+        {
             tracing::debug!(%error, "could not write to the disk cache");
         }
     }
 
     fn write(&self, name: &str, size_bytes: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         // The folder may be deleted while the server runs.
-        let free = free_bytes(&self.folder).or_else(|_| fs::create_dir(&self.folder).and_then(|()| free_bytes(&self.folder)))?;
+        let free = free_bytes(&self.folder)
+            .or_else(|_| fs::create_dir(&self.folder).and_then(|()| free_bytes(&self.folder)))?;
         let mut index = self.index.lock();
-        let limit = self.capacity_bytes.min((index.used_bytes + free).saturating_sub(RESERVED_BYTES));
+        let limit =
+            self.capacity_bytes.min((index.used_bytes + free).saturating_sub(RESERVED_BYTES));
         let room = limit.checked_sub(bytes.len() as u64);
         let evicted = index.shrink_to(room.unwrap_or(limit));
         index.ticks += 1;
         let tick = index.ticks;
-        let create =
-            || Arc::new(CachedObject::new(self.folder.join(format!("{tick}-{size_bytes}-{}", name.replace('/', "+"))), size_bytes, tick));
-        let object = room.map(|_| index.objects.entry(name.to_owned()).or_insert_with(create).clone());
+        let create = || {
+            Arc::new(CachedObject::new(
+                self.folder.join(format!("{tick}-{size_bytes}-{}", name.replace('/', "+"))),
+                size_bytes,
+                tick,
+            ))
+        };
+        let object =
+            room.map(|_| index.objects.entry(name.to_owned()).or_insert_with(create).clone());
         drop(index);
         delete_files(evicted);
-        let Some(object) = object.filter(|object| object.size_bytes == size_bytes) else { return Ok(()) };
+        let Some(object) = object.filter(|object| object.size_bytes == size_bytes) else {
+            return Ok(());
+        };
         let pages = pages_of(&(offset..offset + bytes.len() as u64));
         let written = object.write(offset, bytes, &pages);
         let mut index = self.index.lock();
@@ -285,7 +343,8 @@ impl DiskCache {
     pub(crate) async fn retain(&self, keeps: impl Fn(&str) -> bool) {
         let evicted: Vec<_> = {
             let mut index = self.index.lock();
-            let names: Vec<String> = index.objects.keys().filter(|name| !keeps(name)).cloned().collect();
+            let names: Vec<String> =
+                index.objects.keys().filter(|name| !keeps(name)).cloned().collect();
             names.iter().filter_map(|name| index.remove(name)).collect()
         };
         if !evicted.is_empty() {
@@ -313,9 +372,20 @@ mod tests {
         let whole = object();
         let page = PAGE_BYTES;
         let mut is_correct = true;
-        for ranges in [vec![0..1], vec![SIZE - 5..SIZE, 3..9, page - 1..page + 1], vec![page * 3 + 7..SIZE - 900, 9..9], vec![0..SIZE]] {
-            let expected: Vec<Bytes> = ranges.iter().map(|range| whole.slice(range.start as usize..range.end as usize)).collect();
-            is_correct &= objects.get_ranges(name, SIZE, ranges, again).await.is_ok_and(|read| read == expected);
+        for ranges in [
+            vec![0..1],
+            vec![SIZE - 5..SIZE, 3..9, page - 1..page + 1],
+            vec![page * 3 + 7..SIZE - 900, 9..9],
+            vec![0..SIZE],
+        ] {
+            let expected: Vec<Bytes> = ranges
+                .iter()
+                .map(|range| whole.slice(range.start as usize..range.end as usize))
+                .collect();
+            is_correct &= objects
+                .get_ranges(name, SIZE, ranges, again)
+                .await
+                .is_ok_and(|read| read == expected);
         }
         is_correct
     }
@@ -331,10 +401,19 @@ mod tests {
         store.delete_all(&["sst/read".into(), "sst/written".into()]).await.unwrap();
 
         let objects = open(&store, folder.path(), SIZE * 2).await;
-        assert!(reads_correctly(&objects, "sst/written", false).await && reads_correctly(&objects, "sst/read", false).await);
+        assert!(
+            reads_correctly(&objects, "sst/written", false).await
+                && reads_correctly(&objects, "sst/read", false).await
+        );
         objects.put_cached("sst/third", object()).await.unwrap();
-        assert_eq!(["sst/read", "sst/written", "sst/third"].map(|name| objects.is_local(name, &(0..SIZE))), [true, false, true]);
-        assert_eq!(open(&store, folder.path(), SIZE).await.disk_cache_stats().unwrap().used_bytes, SIZE);
+        assert_eq!(
+            ["sst/read", "sst/written", "sst/third"].map(|name| objects.is_local(name, &(0..SIZE))),
+            [true, false, true]
+        );
+        assert_eq!(
+            open(&store, folder.path(), SIZE).await.disk_cache_stats().unwrap().used_bytes,
+            SIZE
+        );
         assert_eq!(folder.path().read_dir().unwrap().count(), 1);
     }
 
@@ -343,7 +422,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let cache = DiskCache::open(folder.path().into(), Some(1 << 30)).unwrap();
         cache.write("sst/a", 500 << 20, 0, &[0; PAGE_BYTES as usize]).unwrap();
-        let scan = || (0..500u64).filter(|at| cache.admits("sst/a", &(at << 20..(at + 1) << 20))).count();
+        let scan =
+            || (0..500u64).filter(|at| cache.admits("sst/a", &(at << 20..(at + 1) << 20))).count();
         assert_eq!([scan(), scan()], [SCAN_BURST_BYTES as usize >> 20, 500]);
     }
 

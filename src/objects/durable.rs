@@ -33,9 +33,14 @@ impl DurableDirectory {
     pub(crate) fn create(root: &Path) -> Result<Self> {
         let temporary = root.join(TEMPORARY);
         std::fs::create_dir_all(&temporary).map_err(|e| map_io("create directory", root, e))?;
-        for entry in std::fs::read_dir(&temporary).map_err(|e| map_io("read directory", &temporary, e))?.flatten() {
+        for entry in std::fs::read_dir(&temporary)
+            .map_err(|e| map_io("read directory", &temporary, e))?
+            .flatten()
+        {
             let modified = entry.metadata().and_then(|m| m.modified()).ok();
-            let modified_ms = modified.and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok()).map_or(0, |d| d.as_millis() as u64);
+            let modified_ms = modified
+                .and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok())
+                .map_or(0, |d| d.as_millis() as u64);
             if clock::unix_millis().saturating_sub(modified_ms) > TEMPORARY_AGE_MS {
                 // Failure only wastes space, and another process may have removed the file.
                 let _ = std::fs::remove_file(entry.path());
@@ -46,7 +51,11 @@ impl DurableDirectory {
         if let Some(parent) = root.parent() {
             let _ = sync(parent);
         }
-        Ok(DurableDirectory { root: root.to_owned(), anchored: Mutex::default(), watched: OnceLock::new() })
+        Ok(DurableDirectory {
+            root: root.to_owned(),
+            anchored: Mutex::default(),
+            watched: OnceLock::new(),
+        })
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -55,7 +64,8 @@ impl DurableDirectory {
 
     /// Writes and fsyncs a file and gives it its name. The name is durable after [`DurableDirectory::sync_parents`].
     pub(crate) async fn write(&self, name: &str, bytes: Bytes) -> Result<()> {
-        let (path, temporary) = (self.path(name), self.root.join(format!("{TEMPORARY}{:016x}", random::next_u64())));
+        let (path, temporary) =
+            (self.path(name), self.root.join(format!("{TEMPORARY}{:016x}", random::next_u64())));
         let written = spawn::blocking(move || {
             write_and_rename(&temporary, &path, &bytes).map_err(|error| {
                 // Failure only wastes space.
@@ -63,7 +73,9 @@ impl DurableDirectory {
                 map_io("write", &path, error)
             })
         });
-        written.await.map_err(|e| Error::internal(format!("the task that writes object \"{name}\" ended: {e}")))?
+        written.await.map_err(|e| {
+            Error::internal(format!("the task that writes object \"{name}\" ended: {e}"))
+        })?
     }
 
     /// The same unless the name is taken; returns whether it was free. A link fails where a rename would replace.
@@ -72,7 +84,10 @@ impl DurableDirectory {
         self.write(&own, bytes).await?;
         let (own, path) = (self.path(&own), self.path(name));
         let linked = spawn::blocking(move || {
-            let linked = path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::hard_link(&own, &path));
+            let linked = path
+                .parent()
+                .map_or(Ok(()), std::fs::create_dir_all)
+                .and_then(|()| std::fs::hard_link(&own, &path));
             // Failure only wastes space.
             let _ = std::fs::remove_file(&own);
             match linked {
@@ -80,7 +95,9 @@ impl DurableDirectory {
                 other => other.map(|()| true).map_err(|error| map_io("write", &path, error)),
             }
         });
-        linked.await.map_err(|e| Error::internal(format!("the task that writes object \"{name}\" ended: {e}")))?
+        linked.await.map_err(|e| {
+            Error::internal(format!("the task that writes object \"{name}\" ended: {e}"))
+        })?
     }
 
     /// Fsyncs the directory of an object, and the parent of each directory that may be new.
@@ -88,15 +105,18 @@ impl DurableDirectory {
         let mut directories = vec![];
         for parent in Path::new(name).ancestors().skip(1) {
             let absolute = self.root.join(parent);
-            let is_anchored = self.anchored.lock().unwrap_or_else(|e| e.into_inner()).contains(&absolute);
+            let is_anchored =
+                self.anchored.lock().unwrap_or_else(|e| e.into_inner()).contains(&absolute);
             directories.push(absolute);
             if is_anchored {
                 break;
             }
         }
-        let directories = spawn::blocking(move || directories.iter().try_for_each(|d| sync(d)).map(|()| directories))
-            .await
-            .map_err(|e| Error::internal(format!("the task that fsyncs a directory ended: {e}")))??;
+        let directories = spawn::blocking(move || {
+            directories.iter().try_for_each(|d| sync(d)).map(|()| directories)
+        })
+        .await
+        .map_err(|e| Error::internal(format!("the task that fsyncs a directory ended: {e}")))??;
         self.anchored.lock().unwrap_or_else(|e| e.into_inner()).extend(directories);
         if let Some(faults) = self.watched.get() {
             faults.synced(name);

@@ -11,21 +11,38 @@ pub(crate) fn map(operation: &str, name: &str, error: opendal::Error) -> Error {
         .is_some_and(|e| e.kind() == std::io::ErrorKind::StorageFull)
         || text.contains("No space left on device");
     let made = if full {
-        Error::new(ErrorKind::Unavailable, SqlState::DISK_FULL, format!("could not {operation} object \"{name}\": the disk is full"))
-            .with_hint("Free space on the device that holds the object store.")
+        Error::new(
+            ErrorKind::Unavailable,
+            SqlState::DISK_FULL,
+            format!("could not {operation} object \"{name}\": the disk is full"),
+        )
+        .with_hint("Free space on the device that holds the object store.")
     } else if is_missing_bucket(&error) {
         // Jobs wait for it, as in an outage.
-        Error::new(ErrorKind::Unavailable, SqlState::INVALID_PARAMETER_VALUE, "the bucket or container does not exist")
+        Error::new(
+            ErrorKind::Unavailable,
+            SqlState::INVALID_PARAMETER_VALUE,
+            "the bucket or container does not exist",
+        )
     } else {
         match error.kind() {
-            K::NotFound => Error::user(SqlState::UNDEFINED_OBJECT, format!("object \"{name}\" does not exist")),
+            K::NotFound => {
+                Error::user(SqlState::UNDEFINED_OBJECT, format!("object \"{name}\" does not exist"))
+            }
             K::PermissionDenied => Error::new(
                 ErrorKind::Unavailable,
                 SqlState::INSUFFICIENT_PRIVILEGE,
                 format!("permission denied to {operation} object \"{name}\""),
             ),
-            K::ConfigInvalid => Error::user(SqlState::INVALID_PARAMETER_VALUE, "the object store's URL is not valid".to_owned()),
-            _ => Error::new(ErrorKind::Unavailable, SqlState::IO_ERROR, format!("could not {operation} object \"{name}\"")),
+            K::ConfigInvalid => Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "the object store's URL is not valid".to_owned(),
+            ),
+            _ => Error::new(
+                ErrorKind::Unavailable,
+                SqlState::IO_ERROR,
+                format!("could not {operation} object \"{name}\""),
+            ),
         }
     };
     made.with_detail(text)
@@ -33,14 +50,19 @@ pub(crate) fn map(operation: &str, name: &str, error: opendal::Error) -> Error {
 
 /// opendal has no kind for it. These are the words of S3, Azure and GCS.
 pub(crate) fn is_missing_bucket(error: &opendal::Error) -> bool {
-    ["NoSuchBucket", "ContainerNotFound", "specified bucket does not exist"].iter().any(|words| error.message().contains(words))
+    ["NoSuchBucket", "ContainerNotFound", "specified bucket does not exist"]
+        .iter()
+        .any(|words| error.message().contains(words))
 }
 
 /// An error may quote the request's URL, which has the signature of an Azure SAS token.
 fn without_signatures(text: &str) -> String {
     let mut parts = text.split("sig=");
     let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |text, rest| text + "sig=***" + rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "%+/=".contains(c)))
+    parts.fold(first, |text, rest| {
+        text + "sig=***"
+            + rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "%+/=".contains(c))
+    })
 }
 
 /// The same for errors of the local filesystem.
@@ -50,6 +72,14 @@ pub(crate) fn map_io(operation: &str, path: &std::path::Path, error: std::io::Er
         std::io::ErrorKind::PermissionDenied => SqlState::INSUFFICIENT_PRIVILEGE,
         _ => SqlState::IO_ERROR,
     };
-    let made = Error::new(ErrorKind::Unavailable, state, format!("could not {operation} \"{}\": {error}", path.display()));
-    if state == SqlState::DISK_FULL { made.with_hint("Free space on the device that holds the object store.") } else { made }
+    let made = Error::new(
+        ErrorKind::Unavailable,
+        state,
+        format!("could not {operation} \"{}\": {error}", path.display()),
+    );
+    if state == SqlState::DISK_FULL {
+        made.with_hint("Free space on the device that holds the object store.")
+    } else {
+        made
+    }
 }

@@ -33,16 +33,27 @@ pub(crate) struct FaultInjector {
 
 impl FaultInjector {
     pub(crate) fn new(seed: u64, share: u32) -> Self {
-        FaultInjector { random: Mutex::new(random::seeded(seed)), share, volatile: Mutex::default() }
+        FaultInjector {
+            random: Mutex::new(random::seeded(seed)),
+            share,
+            volatile: Mutex::default(),
+        }
     }
 
     /// Picks the fault of the next request. Always yields, so that a test can cancel the caller at any request.
     pub(crate) async fn next(&self) -> Option<RequestFault> {
         let (pause, fault) = {
             let mut random = self.random.lock();
-            let fault = [RequestFault::Refused, RequestFault::ResponseLost, RequestFault::Truncated, RequestFault::BitFlip]
-                [random.random_range(0..4)];
-            (random.random_range(0..1000) < self.share, (random.random_range(0..1000) < self.share).then_some(fault))
+            let fault = [
+                RequestFault::Refused,
+                RequestFault::ResponseLost,
+                RequestFault::Truncated,
+                RequestFault::BitFlip,
+            ][random.random_range(0..4)];
+            (
+                random.random_range(0..1000) < self.share,
+                (random.random_range(0..1000) < self.share).then_some(fault),
+            )
         };
         let mut gave_way = false;
         std::future::poll_fn(|cx| {
@@ -111,7 +122,10 @@ impl super::ObjectStorage {
     pub async fn cut_power(&self) -> Result<()> {
         let Some(faults) = &self.faults else { return Ok(()) };
         for name in faults.take_volatile() {
-            self.operator.delete(&name).await.map_err(|e| crate::failure::map("delete", &name, e))?;
+            self.operator
+                .delete(&name)
+                .await
+                .map_err(|e| crate::failure::map("delete", &name, e))?;
         }
         Ok(())
     }

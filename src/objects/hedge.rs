@@ -33,7 +33,10 @@ impl Default for ReadHedger {
 
 impl ReadHedger {
     /// Runs a read and hedges it if it is slow. Returns the first success, or the last error.
-    pub(crate) async fn read<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
+    pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Result<T> {
         let started = clock::now();
         let mut first = pin!(request());
         let patience = self.0.lock().slow * 2;
@@ -92,7 +95,11 @@ mod tests {
         for _ in 0..480 {
             hedge.read(request).await.unwrap();
         }
-        assert!(started.elapsed() < Duration::from_secs(10), "20 slow ones took {:?}", started.elapsed());
+        assert!(
+            started.elapsed() < Duration::from_secs(10),
+            "20 slow ones took {:?}",
+            started.elapsed()
+        );
         let requests = count.load(Ordering::Relaxed);
         assert!((490..=504).contains(&requests), "{requests} requests");
     }

@@ -75,7 +75,15 @@ pub struct ObjectInfo {
 
 impl ObjectStorage {
     fn over(operator: opendal::Operator, label: &str) -> Self {
-        ObjectStorage { operator, directory: None, remote: None, cache: None, is_read_only: false, label: label.into(), faults: None }
+        ObjectStorage {
+            operator,
+            directory: None,
+            remote: None,
+            cache: None,
+            is_read_only: false,
+            label: label.into(),
+            faults: None,
+        }
     }
 
     /// Opens `fs:///dir`, a plain path, `memory://label`, or the URL of a [`CloudService`] such as `s3://bucket/prefix?region=..`.
@@ -112,13 +120,20 @@ impl ObjectStorage {
         let fault = self.fault().await;
         let written = match (fault, &self.faults) {
             (Some(RequestFault::Refused), _) => return Err(failed("put", name)),
-            (Some(RequestFault::Truncated), Some(faults)) => faults.corrupt_response(RequestFault::Truncated, bytes),
+            (Some(RequestFault::Truncated), Some(faults)) => {
+                faults.corrupt_response(RequestFault::Truncated, bytes)
+            }
             _ => bytes,
         };
         match (&self.directory, &self.remote) {
             (Some(directory), _) => directory.write(name, written).await?,
             (None, Some(remote)) => self.upload(remote, name, written).await?,
-            (None, None) => drop(self.operator.write(name, written).await.map_err(|e| failure::map("write", name, e))?),
+            (None, None) => drop(
+                self.operator
+                    .write(name, written)
+                    .await
+                    .map_err(|e| failure::map("write", name, e))?,
+            ),
         }
         if let (Some(faults), Some(_)) = (&self.faults, &self.directory) {
             faults.renamed(name);
@@ -142,8 +157,17 @@ impl ObjectStorage {
             Some(remote) => {
                 // A request holds a permit and may hold the rate limiter, so it must finish even if its caller is no longer polled.
                 let (objects, remote, object) = (self.clone(), remote.clone(), name.to_owned());
-                let read = async move { remote.hedge.read(|| objects.get_range_inner(&object, range.clone()).boxed()).await };
-                let ended = |e| Err(Error::internal(format!("the task that reads object \"{name}\" ended: {e}")));
+                let read = async move {
+                    remote
+                        .hedge
+                        .read(|| objects.get_range_inner(&object, range.clone()).boxed())
+                        .await
+                };
+                let ended = |e| {
+                    Err(Error::internal(format!(
+                        "the task that reads object \"{name}\" ended: {e}"
+                    )))
+                };
                 AbortOnDropHandle::new(spawn::task("object-read", read)).await.unwrap_or_else(ended)
             }
             None => request("read", name, self.get_range_inner(name, range).boxed()).await,
@@ -157,20 +181,40 @@ impl ObjectStorage {
         let wanted = range.end.saturating_sub(range.start);
         let fault = self.fault().await;
         let bytes = match &self.directory {
-            Some(directory) => local::read(directory.path(name), name, vec![range]).await?.pop().unwrap_or_default(),
-            None => self.operator.read_with(name).range(range).await.map_err(|e| failure::map("read", name, e))?.to_bytes(),
+            Some(directory) => local::read(directory.path(name), name, vec![range])
+                .await?
+                .pop()
+                .unwrap_or_default(),
+            None => self
+                .operator
+                .read_with(name)
+                .range(range)
+                .await
+                .map_err(|e| failure::map("read", name, e))?
+                .to_bytes(),
         };
         let bytes = self.corrupt_response(fault, name, bytes)?;
         if bytes.len() as u64 != wanted {
-            return Err(Error::unavailable(format!("object \"{name}\": asked for {wanted} bytes, got {}", bytes.len())));
+            return Err(Error::unavailable(format!(
+                "object \"{name}\": asked for {wanted} bytes, got {}",
+                bytes.len()
+            )));
         }
         Ok(bytes)
     }
 
     /// Reads ranges of an object concurrently, through the disk cache. The caller verifies them, and sets `again` after a corrupt read.
-    pub async fn get_ranges(&self, name: &str, size_bytes: u64, ranges: Vec<Range<u64>>, again: bool) -> Result<Vec<Bytes>> {
+    pub async fn get_ranges(
+        &self,
+        name: &str,
+        size_bytes: u64,
+        ranges: Vec<Range<u64>>,
+        again: bool,
+    ) -> Result<Vec<Bytes>> {
         match (&self.directory, &self.faults) {
-            _ if self.is_remote() => self.get_remote_ranges(name, size_bytes, ranges, again).boxed().await,
+            _ if self.is_remote() => {
+                self.get_remote_ranges(name, size_bytes, ranges, again).boxed().await
+            }
             (Some(directory), None) if ranges.len() > 1 => {
                 self.fail("objects.get", name)?;
                 let wanted = ranges.iter().map(|range| range.end - range.start).sum();
@@ -178,19 +222,34 @@ impl ObjectStorage {
                 observe("get", wanted, &result);
                 result
             }
-            _ => try_join_all(ranges.into_iter().map(|range| self.get_range(name, range).boxed())).await,
+            _ => {
+                try_join_all(ranges.into_iter().map(|range| self.get_range(name, range).boxed()))
+                    .await
+            }
         }
     }
 
     /// Opens an object for [`ObjectStorage::get_resident`]. `None`: the store is not local, or too many files are open.
     pub async fn open_local(&self, name: &str) -> Option<LocalFile> {
-        let directory = self.directory.as_ref().filter(|_| self.faults.is_none() && !self.is_remote() && !simulation::is_on())?;
+        let directory = self
+            .directory
+            .as_ref()
+            .filter(|_| self.faults.is_none() && !self.is_remote() && !simulation::is_on())?;
         LocalFile::open(directory.path(name)).await
     }
 
     /// Reads ranges from the operating system's page cache, on the caller's thread. `None`: the read would block.
-    pub fn get_resident(&self, name: &str, file: &LocalFile, ranges: &[Range<u64>]) -> Result<Option<Vec<Bytes>>> {
-        let Some(read) = ranges.iter().map(|range| file.read_resident(range)).collect::<Option<Vec<Bytes>>>() else { return Ok(None) };
+    pub fn get_resident(
+        &self,
+        name: &str,
+        file: &LocalFile,
+        ranges: &[Range<u64>],
+    ) -> Result<Option<Vec<Bytes>>> {
+        let Some(read) =
+            ranges.iter().map(|range| file.read_resident(range)).collect::<Option<Vec<Bytes>>>()
+        else {
+            return Ok(None);
+        };
         let result = self.fail("objects.get", name);
         observe("get", read.iter().map(|bytes| bytes.len() as u64).sum(), &result);
         result.map(|()| Some(read))
@@ -201,7 +260,12 @@ impl ObjectStorage {
         let result = async {
             self.fail("objects.get", name)?;
             let fault = self.fault().await;
-            let bytes = self.operator.read(name).await.map_err(|e| failure::map("read", name, e))?.to_bytes();
+            let bytes = self
+                .operator
+                .read(name)
+                .await
+                .map_err(|e| failure::map("read", name, e))?
+                .to_bytes();
             self.corrupt_response(fault, name, bytes)
         };
         let result = request("read", name, result.boxed()).await;
@@ -232,11 +296,19 @@ impl ObjectStorage {
         result
     }
 
-    pub(crate) async fn list_inner(&self, prefix: &str, recursive: bool) -> Result<Vec<ObjectInfo>> {
+    pub(crate) async fn list_inner(
+        &self,
+        prefix: &str,
+        recursive: bool,
+    ) -> Result<Vec<ObjectInfo>> {
         self.fail("objects.list", prefix)?;
         let entries = match self.operator.list_with(prefix).recursive(recursive).await {
             Ok(entries) => entries,
-            Err(e) if e.kind() == opendal::ErrorKind::NotFound && !failure::is_missing_bucket(&e) => return Ok(vec![]),
+            Err(e)
+                if e.kind() == opendal::ErrorKind::NotFound && !failure::is_missing_bucket(&e) =>
+            {
+                return Ok(vec![]);
+            }
             Err(e) => return Err(failure::map("list", prefix, e)),
         };
         let mut found = Vec::with_capacity(entries.len());
@@ -253,7 +325,9 @@ impl ObjectStorage {
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         match (self.fault().await, &self.faults) {
-            (Some(RequestFault::Refused | RequestFault::ResponseLost), _) => Err(failed("listing", prefix)),
+            (Some(RequestFault::Refused | RequestFault::ResponseLost), _) => {
+                Err(failed("listing", prefix))
+            }
             (Some(_), Some(faults)) => Ok(found.into_iter().filter(|_| faults.keeps()).collect()),
             _ => Ok(found),
         }
@@ -281,11 +355,17 @@ impl ObjectStorage {
         let name = format!("probe/{:016x}", eddyline_env::random::next_u64());
         let bytes = Bytes::from_static(b"eddyline");
         self.put(&name, bytes.clone()).await?;
-        let (read, listed, ()) =
-            futures::future::join3(self.get(&name), self.list("probe/"), self.probe_conditional_write(&name, bytes.clone())).await;
+        let (read, listed, ()) = futures::future::join3(
+            self.get(&name),
+            self.list("probe/"),
+            self.probe_conditional_write(&name, bytes.clone()),
+        )
+        .await;
         self.delete(&name).await?;
         if read? != bytes || !listed?.iter().any(|o| o.name == name) {
-            return Err(Error::corruption("the object store returned different data than was written"));
+            return Err(Error::corruption(
+                "the object store returned different data than was written",
+            ));
         }
         Ok(())
     }
@@ -297,7 +377,9 @@ impl ObjectStorage {
         let write = remote.operator.write_with(existing, bytes).if_not_exists(true).into_future();
         let is_supported = match eddyline_env::clock::timeout(url::TIMEOUT, write).await {
             Some(Ok(_)) => false,
-            Some(Err(error)) if !error.is_temporary() => error.kind() == opendal::ErrorKind::ConditionNotMatch,
+            Some(Err(error)) if !error.is_temporary() => {
+                error.kind() == opendal::ErrorKind::ConditionNotMatch
+            }
             _ => return,
         };
         remote.transport.set_conditional_writes(is_supported);
@@ -317,9 +399,16 @@ impl ObjectStorage {
     }
 
     /// Applies an injected fault to a response.
-    fn corrupt_response(&self, fault: Option<RequestFault>, name: &str, bytes: Bytes) -> Result<Bytes> {
+    fn corrupt_response(
+        &self,
+        fault: Option<RequestFault>,
+        name: &str,
+        bytes: Bytes,
+    ) -> Result<Bytes> {
         match (fault, &self.faults) {
-            (Some(RequestFault::Refused | RequestFault::ResponseLost), _) => Err(failed("reading", name)),
+            (Some(RequestFault::Refused | RequestFault::ResponseLost), _) => {
+                Err(failed("reading", name))
+            }
             (Some(fault), Some(faults)) => Ok(faults.corrupt_response(fault, bytes)),
             _ => Ok(bytes),
         }
@@ -335,7 +424,11 @@ impl ObjectStorage {
 }
 
 /// In a simulation, a request and its reply may each be delayed or lost.
-async fn request<T>(operation: &str, name: &str, work: futures::future::BoxFuture<'_, Result<T>>) -> Result<T> {
+async fn request<T>(
+    operation: &str,
+    name: &str,
+    work: futures::future::BoxFuture<'_, Result<T>>,
+) -> Result<T> {
     let lost = |error| failure::map_io(operation, name.as_ref(), error);
     simulation::fault_point("store.request").await.map_err(lost)?;
     let result = work.await;
@@ -344,7 +437,8 @@ async fn request<T>(operation: &str, name: &str, work: futures::future::BoxFutur
 }
 
 fn info(name: &str, metadata: &opendal::Metadata) -> ObjectInfo {
-    let modified_ms = metadata.last_modified().map_or(0, |t| t.into_inner().as_millisecond().max(0) as u64);
+    let modified_ms =
+        metadata.last_modified().map_or(0, |t| t.into_inner().as_millisecond().max(0) as u64);
     ObjectInfo { name: name.to_owned(), size_bytes: metadata.content_length(), modified_ms }
 }
 
@@ -352,6 +446,7 @@ fn observe<T>(operation: &'static str, bytes: u64, result: &Result<T>) {
     let outcome = if result.is_ok() { "ok" } else { "error" };
     metrics::counter!("eddyline_object_store_requests_total", "operation" => operation, "outcome" => outcome).increment(1);
     if result.is_ok() && bytes > 0 {
-        metrics::counter!("eddyline_object_store_bytes_total", "operation" => operation).increment(bytes);
+        metrics::counter!("eddyline_object_store_bytes_total", "operation" => operation)
+            .increment(bytes);
     }
 }

@@ -41,7 +41,8 @@ impl RateLimiter {
         if self.spacing().is_some() {
             let mut last_start = self.last_start.lock().await;
             let earliest = clock::now() - BURST;
-            let start = last_start.map_or(earliest, |last| earliest.max(last + self.spacing().unwrap_or_default()));
+            let start = last_start
+                .map_or(earliest, |last| earliest.max(last + self.spacing().unwrap_or_default()));
             if start > clock::now() {
                 clock::sleep_until(start).await;
             }
@@ -57,7 +58,9 @@ impl RateLimiter {
             Some(limit) if started < limit.backed_off_at => return,
             Some(limit) => limit.spacing.mul_f64(BACKOFF_FACTOR).clamp(MIN_SPACING, MAX_SPACING),
             None => {
-                tracing::warn!("the object store is throttling requests; lowering the request rate");
+                tracing::warn!(
+                    "the object store is throttling requests; lowering the request rate"
+                );
                 MIN_SPACING
             }
         };
@@ -91,8 +94,11 @@ mod tests {
             let client = |_| async {
                 while start.elapsed() < Duration::from_secs(100) {
                     let started = limiter.acquire().await;
-                    let available = (tokens.get().0 + tokens.get().1.elapsed().as_secs_f64() * quota).min(quota);
-                    tokens.set((if available >= 1.0 { available - 1.0 } else { available }, started));
+                    let available = (tokens.get().0
+                        + tokens.get().1.elapsed().as_secs_f64() * quota)
+                        .min(quota);
+                    tokens
+                        .set((if available >= 1.0 { available - 1.0 } else { available }, started));
                     clock::sleep(Duration::from_millis(25)).await;
                     if available >= 1.0 {
                         served.set(served.get() + 1.0);
@@ -104,7 +110,10 @@ mod tests {
                 }
             };
             futures::future::join_all((0..64).map(client)).await;
-            assert!(served.get() > quota * 80.0 && refused.get() < served.get() / 2.0, "{quota}: {served:?}, {refused:?}");
+            assert!(
+                served.get() > quota * 80.0 && refused.get() < served.get() / 2.0,
+                "{quota}: {served:?}, {refused:?}"
+            );
             clock::sleep(LIMIT_LIFETIME * 2).await;
             assert_eq!(limiter.spacing(), None);
         }

@@ -18,7 +18,11 @@ static OPEN_FILES: Semaphore = Semaphore::const_new(128);
 /// Raises the soft limit on descriptors to the hard one, if possible. Each request to a remote store takes a socket.
 pub fn raise_open_file_limit() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    rustix::process::setrlimit(rustix::process::Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit }).ok();
+    rustix::process::setrlimit(
+        rustix::process::Resource::Nofile,
+        rustix::process::Rlimit { current: limit.maximum, ..limit },
+    )
+    .ok();
 }
 
 /// An open object.
@@ -30,7 +34,10 @@ pub struct LocalFile {
 impl LocalFile {
     pub(crate) async fn open(path: PathBuf) -> Option<Self> {
         let permit = OPEN_FILES.try_acquire().ok()?;
-        Some(LocalFile { file: spawn::blocking(move || File::open(path)).await.ok()?.ok()?, _permit: permit })
+        Some(LocalFile {
+            file: spawn::blocking(move || File::open(path)).await.ok()?.ok()?,
+            _permit: permit,
+        })
     }
 
     pub(crate) fn read_resident(&self, range: &Range<u64>) -> Option<Bytes> {
@@ -43,7 +50,8 @@ impl LocalFile {
 pub(crate) fn read_resident(file: &File, range: &Range<u64>) -> Option<Bytes> {
     let mut bytes = vec![0; range.end.saturating_sub(range.start) as usize];
     let buffers = &mut [std::io::IoSliceMut::new(&mut bytes)];
-    let read = rustix::io::preadv2(file, buffers, range.start, rustix::io::ReadWriteFlags::NOWAIT).ok()?;
+    let read =
+        rustix::io::preadv2(file, buffers, range.start, rustix::io::ReadWriteFlags::NOWAIT).ok()?;
     (read == bytes.len()).then(|| bytes.into())
 }
 
@@ -55,14 +63,20 @@ pub(crate) fn read_resident(_: &File, _: &Range<u64>) -> Option<Bytes> {
 /// Reads ranges of an object.
 pub(crate) async fn read(path: PathBuf, name: &str, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>> {
     let read = spawn::blocking(move || {
-        let read = File::open(&path).and_then(|file| ranges.iter().map(|range| read_range(&file, range)).collect());
+        let read = File::open(&path)
+            .and_then(|file| ranges.iter().map(|range| read_range(&file, range)).collect());
         read.map_err(|e| (path, e))
     });
-    let read: Result<Vec<Bytes>, (PathBuf, std::io::Error)> =
-        read.await.map_err(|e| Error::internal(format!("the task that reads object \"{name}\" ended: {e}")))?;
+    let read: Result<Vec<Bytes>, (PathBuf, std::io::Error)> = read.await.map_err(|e| {
+        Error::internal(format!("the task that reads object \"{name}\" ended: {e}"))
+    })?;
     read.map_err(|(path, error)| match error.kind() {
-        ErrorKind::NotFound => Error::user(SqlState::UNDEFINED_OBJECT, format!("object \"{name}\" does not exist")),
-        ErrorKind::UnexpectedEof => Error::unavailable(format!("object \"{name}\" is shorter than the requested range")),
+        ErrorKind::NotFound => {
+            Error::user(SqlState::UNDEFINED_OBJECT, format!("object \"{name}\" does not exist"))
+        }
+        ErrorKind::UnexpectedEof => {
+            Error::unavailable(format!("object \"{name}\" is shorter than the requested range"))
+        }
         _ => map_io("read", &path, error),
     })
 }

@@ -10,7 +10,11 @@ impl ObjectStorage {
     }
 
     pub(crate) fn check_writable(&self) -> Result<()> {
-        if self.is_read_only { Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "the object store is open read-only")) } else { Ok(()) }
+        if self.is_read_only {
+            Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "the object store is open read-only"))
+        } else {
+            Ok(())
+        }
     }
 
     /// The objects directly in a folder (with a trailing slash, or empty for the root), by name; a missing folder is empty.
@@ -35,11 +39,16 @@ mod tests {
         // As sources open it: from the root of the filesystem.
         let objects = ObjectStorage::open_to_read("fs:///").unwrap();
         let root = folder.path().to_str().unwrap().trim_start_matches('/').to_owned();
-        let names = |list: Vec<ObjectInfo>| list.into_iter().map(|o| o.name[root.len() + 1..].to_owned()).collect::<Vec<_>>();
+        let names = |list: Vec<ObjectInfo>| {
+            list.into_iter().map(|o| o.name[root.len() + 1..].to_owned()).collect::<Vec<_>>()
+        };
         let listed = objects.list_folder(&format!("{root}/in/")).await.unwrap();
         assert!(listed.iter().all(|o| o.size_bytes == 8 && o.modified_ms > 0), "{listed:?}");
         assert_eq!(names(listed), ["in/a.csv", "in/b.csv"]);
-        assert_eq!(names(objects.list(&format!("{root}/in/")).await.unwrap()), ["in/a.csv", "in/b.csv", "in/deep/c.csv"]);
+        assert_eq!(
+            names(objects.list(&format!("{root}/in/")).await.unwrap()),
+            ["in/a.csv", "in/b.csv", "in/deep/c.csv"]
+        );
         assert_eq!(objects.list_folder(&format!("{root}/nowhere/")).await.unwrap(), []);
         assert_eq!(objects.get_range(&format!("{root}/in/a.csv"), 3..8).await.unwrap(), "a.csv");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);

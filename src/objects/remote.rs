@@ -34,13 +34,21 @@ pub(crate) struct RemoteStorage {
 
 impl RemoteStorage {
     pub(crate) fn new(operator: opendal::Operator, transport: TransportLayer) -> Self {
-        RemoteStorage { hedge: ReadHedger::default(), transport, operator, timeouts: AtomicU32::new(0) }
+        RemoteStorage {
+            hedge: ReadHedger::default(),
+            transport,
+            operator,
+            timeouts: AtomicU32::new(0),
+        }
     }
 
     /// The timeout of each request of an upload. Its parts share the link.
     fn upload_timeout(&self, bytes: usize) -> Duration {
         let seconds = (bytes.min(PART_BYTES * CONCURRENT_PARTS) / SLOW_BYTES_PER_SECOND) as u64;
-        TIMEOUT + Duration::from_secs(seconds << self.timeouts.load(Ordering::Relaxed).min(MAX_DOUBLINGS))
+        TIMEOUT
+            + Duration::from_secs(
+                seconds << self.timeouts.load(Ordering::Relaxed).min(MAX_DOUBLINGS),
+            )
     }
 }
 
@@ -52,7 +60,13 @@ impl ObjectStorage {
 
     /// Takes the code paths of a remote store, for tests.
     pub fn as_if_remote(&self) -> Self {
-        ObjectStorage { remote: Some(Arc::new(RemoteStorage::new(self.operator.clone(), TransportLayer::default()))), ..self.clone() }
+        ObjectStorage {
+            remote: Some(Arc::new(RemoteStorage::new(
+                self.operator.clone(),
+                TransportLayer::default(),
+            ))),
+            ..self.clone()
+        }
     }
 
     /// All zero for a local store.
@@ -65,7 +79,12 @@ impl ObjectStorage {
         self.check_writable()?;
         if self.is_remote() && names.len() > 1 {
             self.fail("objects.delete", &names[0])?;
-            let batch = async { self.operator.delete_iter(names.to_vec()).await.map_err(|e| failure::map("delete", &names[0], e)) };
+            let batch = async {
+                self.operator
+                    .delete_iter(names.to_vec())
+                    .await
+                    .map_err(|e| failure::map("delete", &names[0], e))
+            };
             let result = crate::request("delete", &names[0], Box::pin(batch)).await;
             crate::observe("delete", 0, &result);
             // Some S3-compatible servers lack batches, and each says so in its own way.
@@ -74,16 +93,31 @@ impl ObjectStorage {
             }
         }
         let concurrency = if self.is_remote() { CONCURRENT_DELETES } else { 1 };
-        futures::stream::iter(0..names.len()).map(Ok).try_for_each_concurrent(concurrency, |at| self.delete(&names[at])).await
+        futures::stream::iter(0..names.len())
+            .map(Ok)
+            .try_for_each_concurrent(concurrency, |at| self.delete(&names[at]))
+            .await
     }
 
-    async fn upload_parts(&self, operator: &opendal::Operator, name: &str, bytes: &Bytes) -> Result<()> {
+    async fn upload_parts(
+        &self,
+        operator: &opendal::Operator,
+        name: &str,
+        bytes: &Bytes,
+    ) -> Result<()> {
         let failed = |error: opendal::Error| match error.kind() {
             // NoSuchUpload: it was completed or has expired. Another upload can succeed.
-            opendal::ErrorKind::NotFound => Error::unavailable(format!("the multipart upload of object \"{name}\" no longer exists")),
+            opendal::ErrorKind::NotFound => Error::unavailable(format!(
+                "the multipart upload of object \"{name}\" no longer exists"
+            )),
             _ => failure::map("write", name, error),
         };
-        let mut writer = operator.writer_with(name).chunk(PART_BYTES).concurrent(CONCURRENT_PARTS).await.map_err(failed)?;
+        let mut writer = operator
+            .writer_with(name)
+            .chunk(PART_BYTES)
+            .concurrent(CONCURRENT_PARTS)
+            .await
+            .map_err(failed)?;
         let written = match writer.write(bytes.clone()).await {
             Ok(()) => writer.close().await.map(drop),
             failed => failed,
@@ -105,17 +139,30 @@ impl ObjectStorage {
             && self.get_range(name, 0..head.len() as u64).await.is_ok_and(|stored| stored == head)
     }
 
-    pub(crate) async fn upload(&self, remote: &RemoteStorage, name: &str, bytes: Bytes) -> Result<()> {
+    pub(crate) async fn upload(
+        &self,
+        remote: &RemoteStorage,
+        name: &str,
+        bytes: Bytes,
+    ) -> Result<()> {
         let (timeout, start) = (remote.upload_timeout(bytes.len()), eddyline_env::clock::now());
         let operator = with_retries(remote.operator.clone(), timeout);
         let written = if bytes.len() <= PART_BYTES {
-            operator.write(name, bytes.clone()).await.map(drop).map_err(|e| failure::map("write", name, e))
+            operator
+                .write(name, bytes.clone())
+                .await
+                .map(drop)
+                .map_err(|e| failure::map("write", name, e))
         } else {
             self.upload_parts(&operator, name, &bytes).await
         };
         match &written {
-            Err(_) if timeout > TIMEOUT && start.elapsed() >= timeout => drop(remote.timeouts.fetch_add(1, Ordering::Relaxed)),
-            Ok(()) if bytes.len() > PART_BYTES && start.elapsed() < TIMEOUT => remote.timeouts.store(0, Ordering::Relaxed),
+            Err(_) if timeout > TIMEOUT && start.elapsed() >= timeout => {
+                drop(remote.timeouts.fetch_add(1, Ordering::Relaxed))
+            }
+            Ok(()) if bytes.len() > PART_BYTES && start.elapsed() < TIMEOUT => {
+                remote.timeouts.store(0, Ordering::Relaxed)
+            }
             _ => {}
         }
         written

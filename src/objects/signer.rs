@@ -1,7 +1,9 @@
 //! AWS Signature Version 4 for services other than S3, with the signer that opendal uses.
 
 use eddyline_types::{Error, Result};
-use reqsign_aws_v4::{Credential, DefaultCredentialProvider, RequestSigner, StaticCredentialProvider};
+use reqsign_aws_v4::{
+    Credential, DefaultCredentialProvider, RequestSigner, StaticCredentialProvider,
+};
 use reqsign_core::{Context, OsEnv, ProvideCredential, Signer};
 use std::collections::BTreeMap;
 
@@ -17,7 +19,8 @@ pub struct AwsKeys {
 
 fn machine_context() -> Context {
     crate::url::install_transport();
-    let context = Context::new().with_file_read(reqsign_file_read_tokio::TokioFileRead).with_env(OsEnv);
+    let context =
+        Context::new().with_file_read(reqsign_file_read_tokio::TokioFileRead).with_env(OsEnv);
     context.with_http_send(opendal::HttpTransporter::default())
 }
 
@@ -25,7 +28,9 @@ impl AwsKeys {
     /// From the environment, a profile, a web identity or the instance, as AWS's SDKs look them up.
     pub async fn of_machine() -> Result<Self> {
         let found = DefaultCredentialProvider::new().provide_credential(&machine_context()).await;
-        let found = found.map_err(|error| Error::unavailable(format!("could not load the machine's AWS credentials: {error}")))?;
+        let found = found.map_err(|error| {
+            Error::unavailable(format!("could not load the machine's AWS credentials: {error}"))
+        })?;
         let Credential { access_key_id, secret_access_key, session_token, expires_in } =
             found.ok_or_else(|| Error::unavailable("the machine has no AWS credentials"))?;
         Ok(AwsKeys {
@@ -45,23 +50,34 @@ impl AwsSigner {
     /// With the keys among the parameters of an S3 URL, or else with the machine's identity.
     pub fn new(service: &str, region: &str, parameters: &BTreeMap<String, String>) -> Self {
         let signer = RequestSigner::new(service, region);
-        let Some((id, secret)) = parameters.get("access_key_id").zip(parameters.get("secret_access_key")) else {
-            return AwsSigner(Signer::new(machine_context(), DefaultCredentialProvider::new(), signer));
+        let Some((id, secret)) =
+            parameters.get("access_key_id").zip(parameters.get("secret_access_key"))
+        else {
+            return AwsSigner(Signer::new(
+                machine_context(),
+                DefaultCredentialProvider::new(),
+                signer,
+            ));
         };
         let keys = parameters
             .get("session_token")
             .into_iter()
-            .fold(StaticCredentialProvider::new(id, secret), |keys, token| keys.with_session_token(token));
+            .fold(StaticCredentialProvider::new(id, secret), |keys, token| {
+                keys.with_session_token(token)
+            });
         AwsSigner(Signer::new(Context::new(), keys, signer))
     }
 
     /// The headers to add to a request.
     pub async fn sign(&self, method: &str, url: &str, body: &[u8]) -> Result<http::HeaderMap> {
-        let failed = |error: &dyn std::fmt::Display| Error::unavailable(format!("cannot sign a request to AWS: {error}"));
+        let failed = |error: &dyn std::fmt::Display| {
+            Error::unavailable(format!("cannot sign a request to AWS: {error}"))
+        };
         // These services escape the path a second time, and the library follows S3, which does not.
         let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
         let request = http::Request::builder().method(method).uri(path.replace('%', "%25") + query);
-        let request = request.header("x-amz-content-sha256", reqsign_core::hash::hex_sha256(body)).body(());
+        let request =
+            request.header("x-amz-content-sha256", reqsign_core::hash::hex_sha256(body)).body(());
         let (mut parts, ()) = request.map_err(|error| failed(&error))?.into_parts();
         self.0.sign(&mut parts, None).await.map_err(|error| failed(&error))?;
         Ok(parts.headers)

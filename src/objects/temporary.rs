@@ -19,7 +19,11 @@ pub struct TemporaryFile {
 }
 
 fn failed(error: io::Error) -> Error {
-    let state = if error.kind() == io::ErrorKind::StorageFull { SqlState::DISK_FULL } else { SqlState::IO_ERROR };
+    let state = if error.kind() == io::ErrorKind::StorageFull {
+        SqlState::DISK_FULL
+    } else {
+        SqlState::IO_ERROR
+    };
     Error::user(state, format!("could not spill a large transaction to a temporary file: {error}"))
         .with_hint("Free space in the data directory, or change fewer rows in one transaction.")
 }
@@ -27,7 +31,10 @@ fn failed(error: io::Error) -> Error {
 impl TemporaryFile {
     /// Blocks the thread.
     pub fn create(folder: &Path) -> Result<Arc<Self>> {
-        Ok(Arc::new(TemporaryFile { file: tempfile::tempfile_in(folder).map_err(failed)?, len: AtomicU64::new(0) }))
+        Ok(Arc::new(TemporaryFile {
+            file: tempfile::tempfile_in(folder).map_err(failed)?,
+            len: AtomicU64::new(0),
+        }))
     }
 
     /// Returns the offset of the bytes. Blocks the thread.
@@ -47,7 +54,9 @@ impl TemporaryFile {
         let this = self.clone();
         // Allocated here, because each of the pool's many threads would keep an allocator cache.
         let mut bytes = vec![0; (range.end - range.start) as usize];
-        let read = spawn::blocking(move || this.file.read_exact_at(&mut bytes, range.start).map(|()| bytes.into()));
+        let read = spawn::blocking(move || {
+            this.file.read_exact_at(&mut bytes, range.start).map(|()| bytes.into())
+        });
         read.await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(failed)
     }
 }

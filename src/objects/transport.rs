@@ -62,12 +62,18 @@ impl RequestKind {
     fn of(request: &Request<Buffer>) -> Self {
         let path = request.uri().path();
         let query = request.uri().query().unwrap_or_default();
-        let has = |parameters: [&str; 2]| query.split('&').any(|pair| parameters.contains(&pair.trim_end_matches('=')));
+        let has = |parameters: [&str; 2]| {
+            query.split('&').any(|pair| parameters.contains(&pair.trim_end_matches('=')))
+        };
         // S3 and Azure name the operation in the query, GCS in the path.
         match *request.method() {
-            Method::GET if has(["list-type=2", "comp=list"]) || path.ends_with("/o") => RequestKind::List,
+            Method::GET if has(["list-type=2", "comp=list"]) || path.ends_with("/o") => {
+                RequestKind::List
+            }
             Method::GET | Method::HEAD => RequestKind::Read,
-            Method::POST if has(["delete", "comp=batch"]) || path == "/batch/storage/v1" => RequestKind::Delete,
+            Method::POST if has(["delete", "comp=batch"]) || path == "/batch/storage/v1" => {
+                RequestKind::Delete
+            }
             Method::DELETE => RequestKind::Delete,
             _ => RequestKind::Write,
         }
@@ -77,8 +83,16 @@ impl RequestKind {
 impl TransportLayer {
     pub(crate) fn stats(&self) -> RequestStats {
         let failures = self.0.failures.lock().clone();
-        let error = failures.into_values().max().filter(|(at, _)| at.elapsed() < FAILURE_LIFETIME).map(|(_, error)| error);
-        RequestStats { error, is_throttled: self.0.limiter.spacing().is_some(), ..self.0.stats.lock().clone() }
+        let error = failures
+            .into_values()
+            .max()
+            .filter(|(at, _)| at.elapsed() < FAILURE_LIFETIME)
+            .map(|(_, error)| error);
+        RequestStats {
+            error,
+            is_throttled: self.0.limiter.spacing().is_some(),
+            ..self.0.stats.lock().clone()
+        }
     }
 
     pub(crate) fn set_conditional_writes(&self, are_supported: bool) {
@@ -88,7 +102,8 @@ impl TransportLayer {
 
 impl Layer for TransportLayer {
     fn apply_context(&self, _: Servicer, context: OperationContext) -> OperationContext {
-        let transport = LimitedTransport { inner: context.http_transport().clone(), state: self.0.clone() };
+        let transport =
+            LimitedTransport { inner: context.http_transport().clone(), state: self.0.clone() };
         context.with_http_transport(HttpTransporter::new(transport))
     }
 }
@@ -108,7 +123,8 @@ impl HttpTransport for LimitedTransport {
             let started = state.limiter.acquire().await;
             state.count(kind, &request);
             let sent = self.inner.fetch(request.clone()).await;
-            let mut response = sent.inspect_err(|_| state.fail(kind, "the connection failed".into()))?;
+            let mut response =
+                sent.inspect_err(|_| state.fail(kind, "the connection failed".into()))?;
             if !state.is_throttling(&mut response, first_attempt).await {
                 state.record(kind, &request, &response);
                 return Ok(response);
@@ -122,15 +138,23 @@ impl HttpTransport for LimitedTransport {
 }
 
 impl TransportState {
-    async fn is_throttling(&self, response: &mut Response<HttpBody>, first_attempt: Instant) -> bool {
-        if !matches!(response.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
+    async fn is_throttling(
+        &self,
+        response: &mut Response<HttpBody>,
+        first_attempt: Instant,
+    ) -> bool {
+        if !matches!(
+            response.status(),
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+        ) {
             return false;
         }
         // Reading the body also lets the connection be reused.
         let body = response.body_mut().to_buffer().await.unwrap_or_default();
         let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
         *response.body_mut() = HttpBody::new(futures::stream::iter([Ok(body)]), None);
-        let is_explicit = response.status() == StatusCode::TOO_MANY_REQUESTS || THROTTLING_CODES.iter().any(|code| text.contains(code));
+        let is_explicit = response.status() == StatusCode::TOO_MANY_REQUESTS
+            || THROTTLING_CODES.iter().any(|code| text.contains(code));
         let is_up = self.last_success.lock().is_some_and(|at| at.elapsed() < RECENT_SUCCESS);
         is_up || is_explicit && first_attempt.elapsed() < RECENT_SUCCESS
     }
@@ -160,7 +184,9 @@ impl TransportState {
             StatusCode::NOT_FOUND => matches!(kind, RequestKind::Read | RequestKind::Delete),
             StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => true,
             // The answer to the probe, from a store without conditional writes.
-            StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED => request.headers().contains_key(http::header::IF_NONE_MATCH),
+            StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED => {
+                request.headers().contains_key(http::header::IF_NONE_MATCH)
+            }
             _ => status.is_success(),
         };
         if !is_served {
@@ -168,7 +194,8 @@ impl TransportState {
         }
         self.failures.lock().remove(&kind);
         if request.method() == Method::GET {
-            self.stats.lock().read_bytes += opendal::raw::parse_content_length(response.headers()).ok().flatten().unwrap_or(0);
+            self.stats.lock().read_bytes +=
+                opendal::raw::parse_content_length(response.headers()).ok().flatten().unwrap_or(0);
         }
         *self.last_success.lock() = Some(clock::now());
         self.limiter.succeeded();

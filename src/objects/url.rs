@@ -40,12 +40,17 @@ fn open_directory(path: &str) -> Result<ObjectStorage> {
     if path.is_empty() {
         return Err(invalid("the object store's path is empty"));
     }
-    let root = std::path::absolute(path).map_err(|e| failure::map_io("resolve", path.as_ref(), e))?;
+    let root =
+        std::path::absolute(path).map_err(|e| failure::map_io("resolve", path.as_ref(), e))?;
     let directory = DurableDirectory::create(&root)?;
-    let text = root.to_str().ok_or_else(|| invalid("the object store's path is not valid UTF-8"))?;
+    let text =
+        root.to_str().ok_or_else(|| invalid("the object store's path is not valid UTF-8"))?;
     let builder = services::Fs::default().root(text);
     let operator = Operator::new(builder).map_err(|e| failure::map("open", text, e))?;
-    Ok(ObjectStorage { directory: Some(Arc::new(directory)), ..ObjectStorage::over(layered(operator), "") })
+    Ok(ObjectStorage {
+        directory: Some(Arc::new(directory)),
+        ..ObjectStorage::over(layered(operator), "")
+    })
 }
 
 /// Opens the store that a URL names without preparing a local directory for writes.
@@ -55,16 +60,23 @@ pub(crate) fn open_to_read(url: &str) -> Result<ObjectStorage> {
         Some(("fs" | "file", path)) => path,
         Some(_) => return open(url),
     };
-    let operator = Operator::new(services::Fs::default().root(path)).map_err(|e| failure::map("open", path, e))?;
+    let operator = Operator::new(services::Fs::default().root(path))
+        .map_err(|e| failure::map("open", path, e))?;
     Ok(ObjectStorage::over(layered(operator), ""))
 }
 
 fn open_remote(service: CloudService, url: &str) -> Result<ObjectStorage> {
     install_transport();
     let transport = TransportLayer::default();
-    let operator = service.operator(url)?.layer(transport.clone()).layer(ConcurrentLimitLayer::new(CONCURRENT_REMOTE_REQUESTS));
+    let operator = service
+        .operator(url)?
+        .layer(transport.clone())
+        .layer(ConcurrentLimitLayer::new(CONCURRENT_REMOTE_REQUESTS));
     let remote = Some(Arc::new(RemoteStorage::new(operator.clone(), transport)));
-    Ok(ObjectStorage { remote, ..ObjectStorage::over(with_retries(operator, TIMEOUT), bucket_and_prefix(url).0) })
+    Ok(ObjectStorage {
+        remote,
+        ..ObjectStorage::over(with_retries(operator, TIMEOUT), bucket_and_prefix(url).0)
+    })
 }
 
 fn layered(operator: Operator) -> Operator {
@@ -74,7 +86,11 @@ fn layered(operator: Operator) -> Operator {
 /// Timeout inside retry: a request that hangs is given up and tried again.
 pub(crate) fn with_retries(operator: Operator, timeout: Duration) -> Operator {
     operator.layer(TimeoutLayer::new().with_timeout(timeout).with_io_timeout(timeout)).layer(
-        RetryLayer::new().with_max_times(4).with_min_delay(Duration::from_millis(50)).with_max_delay(Duration::from_secs(5)).with_jitter(),
+        RetryLayer::new()
+            .with_max_times(4)
+            .with_min_delay(Duration::from_millis(50))
+            .with_max_delay(Duration::from_secs(5))
+            .with_jitter(),
     )
 }
 
@@ -98,14 +114,23 @@ pub fn check_store_host(url: &str) -> Result<()> {
     let Some(rest) = url.strip_prefix("s3://") else { return Ok(()) };
     let bucket = rest.split(['/', '?']).next().unwrap_or_default();
     let options = url_options(url)?;
-    let endpoint = options.get("endpoint").filter(|endpoint| !endpoint.is_empty()).map_or("s3.amazonaws.com", String::as_str);
+    let endpoint = options
+        .get("endpoint")
+        .filter(|endpoint| !endpoint.is_empty())
+        .map_or("s3.amazonaws.com", String::as_str);
     let host = endpoint.split_once("://").map_or(endpoint, |(_, host)| host);
-    if host.to_ascii_lowercase().contains("amazonaws") && !options.get("region").is_none_or(|region| is_host_label(region)) {
-        return Err(invalid("the region in the object store's URL is not valid").with_hint("Use a name such as eu-west-1."));
+    if host.to_ascii_lowercase().contains("amazonaws")
+        && !options.get("region").is_none_or(|region| is_host_label(region))
+    {
+        return Err(invalid("the region in the object store's URL is not valid")
+            .with_hint("Use a name such as eu-west-1."));
     }
     let is_in_host = options.get("virtual_host_style").is_some_and(|value| value == "true");
     // The client takes a bucket's name off the beginning of the host. That is meant for `bucket.s3.region.amazonaws.com`.
-    let is_cut_off = !is_in_host && host.strip_prefix(bucket).is_some_and(|rest| rest.starts_with('.') && !rest.starts_with(".s3"));
+    let is_cut_off = !is_in_host
+        && host
+            .strip_prefix(bucket)
+            .is_some_and(|rest| rest.starts_with('.') && !rest.starts_with(".s3"));
     if bucket.contains(['@', '#', '\\']) || is_in_host && !is_host_label(bucket) || is_cut_off {
         return Err(invalid("the bucket in the object store's URL is not valid for its endpoint"));
     }
@@ -120,7 +145,9 @@ pub fn url_options(url: &str) -> Result<BTreeMap<String, String>> {
 fn parse_query(query: &str) -> Result<BTreeMap<String, String>> {
     let mut options = BTreeMap::new();
     for pair in query.split('&').filter(|p| !p.is_empty()) {
-        let (name, value) = pair.split_once('=').ok_or_else(|| invalid("an option of the object store's URL has no value"))?;
+        let (name, value) = pair
+            .split_once('=')
+            .ok_or_else(|| invalid("an option of the object store's URL has no value"))?;
         options.insert(name.to_owned(), percent_decode(value)?);
     }
     Ok(options)
@@ -173,7 +200,15 @@ mod tests {
             assert!(error.message().contains(part), "{url}: {error}");
             assert_eq!(error.sqlstate(), SqlState::INVALID_PARAMETER_VALUE);
         }
-        assert!(ObjectStorage::open("s3://bucket/prefix?region=eu-west-1&access_key_id=a&secret_access_key=b").is_ok());
-        assert!(!format!("{:?}", ObjectStorage::open("s3://bucket/?secret_access_key=hush").unwrap()).contains("hush"));
+        assert!(
+            ObjectStorage::open(
+                "s3://bucket/prefix?region=eu-west-1&access_key_id=a&secret_access_key=b"
+            )
+            .is_ok()
+        );
+        assert!(
+            !format!("{:?}", ObjectStorage::open("s3://bucket/?secret_access_key=hush").unwrap())
+                .contains("hush")
+        );
     }
 }

@@ -28,7 +28,8 @@ impl ArrivalTimes {
 
     /// When the entry at `head` arrived, in a queue that ends at `end`. An arrival noted at the end counts.
     pub fn oldest(&self, head: i64, end: i64) -> Option<u64> {
-        let (start, millis) = self.0.get(self.0.partition_point(|(start, _)| *start <= head).checked_sub(1)?)?;
+        let (start, millis) =
+            self.0.get(self.0.partition_point(|(start, _)| *start <= head).checked_sub(1)?)?;
         (head < end || *start == head).then_some(*millis)
     }
 }
@@ -42,7 +43,10 @@ mod tests {
         let mut times = ArrivalTimes::default();
         (0..20_000).for_each(|at| times.note(at * 10, at as u64, 0));
         assert!(times.0.len() <= MAX_MARKS);
-        assert_eq!([5, 199_995, 200_000].map(|head| times.oldest(head, 200_000)), [Some(0), Some(19_999), None]);
+        assert_eq!(
+            [5, 199_995, 200_000].map(|head| times.oldest(head, 200_000)),
+            [Some(0), Some(19_999), None]
+        );
         times.note(200_000, 7, 200_000);
         assert_eq!(times.oldest(200_000, 200_000), Some(7));
         times.truncate(200_000);

@@ -92,7 +92,12 @@ impl BackfillOperator {
     /// A reader that has done nothing yet.
     pub fn new(spec: BackfillSpec) -> Result<Self> {
         // The edge also lacks the columns that were added to a table after the plan was made. Those are stored as nullable.
-        let weighted = spec.upstream.schema.fields().get(spec.edge_columns).is_some_and(|field| !field.is_nullable());
+        let weighted = spec
+            .upstream
+            .schema
+            .fields()
+            .get(spec.edge_columns)
+            .is_some_and(|field| !field.is_nullable());
         Ok(BackfillOperator {
             weighted,
             progress: spec.progress.id,
@@ -135,7 +140,9 @@ impl BackfillOperator {
                 self.emit(&chunk)?;
             } else if let Some(position) = self.position.as_deref() {
                 let keys = self.upstream.keys(chunk.batch().columns(), chunk.num_rows())?;
-                let below = BooleanArray::from_iter(keys.iter().map(|k| Some(k.is_some_and(|k| k <= position))));
+                let below = BooleanArray::from_iter(
+                    keys.iter().map(|k| Some(k.is_some_and(|k| k <= position))),
+                );
                 let chunk = chunk.filter(&below)?;
                 self.emit(&chunk)?;
             }
@@ -156,7 +163,11 @@ impl BackfillOperator {
             self.unsaved = true;
         }
         let stored = self.stored_columns();
-        let columns = self.columns.iter().map(|column| rows.rows.column(stored.partition_point(|other| other < column)).clone()).collect();
+        let columns = self
+            .columns
+            .iter()
+            .map(|column| rows.rows.column(stored.partition_point(|other| other < column)).clone())
+            .collect();
         let weights = self.weighted.then(|| split_weights(&rows.rows)).transpose()?;
         let chunk = match weights {
             Some((_, weights)) => Chunk::new(rows.rows, Int64Array::from(weights))?,
@@ -180,12 +191,16 @@ impl BackfillOperator {
         let done = rows.rows.column(2).as_boolean();
         for row in 0..rows.rows.num_rows() {
             // Ignore the position of finished vnodes: it differs between them after shards are merged.
-            let position = (positions.is_valid(row) && !done.value(row)).then(|| positions.value(row).to_vec());
-            let phase = if done.value(row) { BackfillPhase::Finished } else { BackfillPhase::Waiting };
+            let position = (positions.is_valid(row) && !done.value(row))
+                .then(|| positions.value(row).to_vec());
+            let phase =
+                if done.value(row) { BackfillPhase::Finished } else { BackfillPhase::Waiting };
             if self.phase == BackfillPhase::Loading {
                 (self.phase, self.position) = (phase, position);
             } else if (self.phase, &self.position) != (phase, &position) {
-                return Err(Error::internal("the vnodes of a backfilling shard are at different positions"));
+                return Err(Error::internal(
+                    "the vnodes of a backfilling shard are at different positions",
+                ));
             }
         }
         if rows.last && self.phase == BackfillPhase::Loading {
@@ -203,14 +218,18 @@ impl BackfillOperator {
         let vnodes: Vec<i32> = self.vnodes.clone().map(i32::from).collect();
         let column: ArrayRef = Arc::new(Int32Array::from(vnodes.clone()));
         let plain = self.progress_codec.encode(std::slice::from_ref(&column), vnodes.len())?;
-        let keys = BinaryArray::from_iter_values(vnodes.iter().zip(plain.iter()).map(|(vnode, key)| {
-            let mut bytes = (*vnode as u16).to_be_bytes().to_vec();
-            bytes.extend_from_slice(key.unwrap_or_default());
-            bytes
-        }));
+        let keys =
+            BinaryArray::from_iter_values(vnodes.iter().zip(plain.iter()).map(|(vnode, key)| {
+                let mut bytes = (*vnode as u16).to_be_bytes().to_vec();
+                bytes.extend_from_slice(key.unwrap_or_default());
+                bytes
+            }));
         let positions: BinaryArray = vnodes.iter().map(|_| self.position.as_deref()).collect();
         let done = BooleanArray::from(vec![self.phase == BackfillPhase::Finished; vnodes.len()]);
-        let rows = arrow::array::RecordBatch::try_new(self.progress_schema.clone(), vec![column, Arc::new(positions), Arc::new(done)])?;
+        let rows = arrow::array::RecordBatch::try_new(
+            self.progress_schema.clone(),
+            vec![column, Arc::new(positions), Arc::new(done)],
+        )?;
         cx.writes.push(TableWrite { table: self.progress, keys, rows, tombstones: None });
         Ok(())
     }
@@ -245,7 +264,12 @@ impl Operator for BackfillOperator {
                     progress: self.progress,
                     columns: self.stored_columns(),
                     position: self.position.clone(),
-                    limit: cx.scan.allowed_rows.into_iter().chain(fitting).fold(self.page_rows as u64, u64::min) as usize,
+                    limit: cx
+                        .scan
+                        .allowed_rows
+                        .into_iter()
+                        .chain(fitting)
+                        .fold(self.page_rows as u64, u64::min) as usize,
                 };
                 Ok(OperatorStep::Need(vec![request]))
             }
@@ -261,7 +285,10 @@ impl Operator for BackfillOperator {
                 }
                 if self.phase != BackfillPhase::Finished {
                     // Rows are read in key order, so any event time may still arrive.
-                    let holder = WatermarkHolder { relation: self.upstream.desc.job.into(), split: "backfill".into() };
+                    let holder = WatermarkHolder {
+                        relation: self.upstream.desc.job.into(),
+                        split: "backfill".into(),
+                    };
                     cx.watermarks.iter_mut().for_each(|watermark| watermark.withhold(&holder));
                 }
                 Ok(OperatorStep::Done)
@@ -274,7 +301,8 @@ impl Operator for BackfillOperator {
             self.take_progress(&rows)?;
         } else {
             let count = rows.rows.num_rows() as u64;
-            cx.scan.allowed_rows = cx.scan.allowed_rows.map(|allowed| allowed.saturating_sub(count));
+            cx.scan.allowed_rows =
+                cx.scan.allowed_rows.map(|allowed| allowed.saturating_sub(count));
             cx.scan.rows += count;
             let bytes = eddyline_types::chunk::slice_bytes(&rows.rows) as u64;
             cx.scan.bytes += bytes;
@@ -282,8 +310,13 @@ impl Operator for BackfillOperator {
             self.take_page(rows)?;
         }
         // Keys begin with their vnode, and vnodes are about equally large.
-        let vnode = self.position.as_ref().and_then(|key| key.first_chunk()).map_or(0, |bytes| VNode::from_be_bytes(*bytes));
-        let passed = COMPLETE * u64::from(vnode.saturating_sub(self.vnodes.start)) / self.vnodes.len() as u64;
+        let vnode = self
+            .position
+            .as_ref()
+            .and_then(|key| key.first_chunk())
+            .map_or(0, |bytes| VNode::from_be_bytes(*bytes));
+        let passed = COMPLETE * u64::from(vnode.saturating_sub(self.vnodes.start))
+            / self.vnodes.len() as u64;
         cx.scan.progress = if self.is_backfilled() { COMPLETE } else { passed };
         Ok(())
     }

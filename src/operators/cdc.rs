@@ -6,7 +6,9 @@
 
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
-use arrow::array::{ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, new_null_array};
+use arrow::array::{
+    ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, new_null_array,
+};
 use arrow::datatypes::Int64Type;
 use eddyline_formats::changes::{ChangeDecoder, records};
 use eddyline_protocol::cdc::{COMMIT_TIME, CdcEnvelope, REJECTED_VALUE_MARK, ROW_KEY};
@@ -83,19 +85,29 @@ impl CdcOperator {
     pub fn new(node: &CdcNode, table: TableDesc, marks: TableDesc) -> Result<Self> {
         let is_ingestion_time = |name: &str| name == INGESTED_AT && node.spec.has_cdc_events();
         let position = |name: &str| {
-            node.spec.columns.iter().position(|column| column.name == if is_ingestion_time(name) { COMMIT_TIME } else { name })
+            node.spec.columns.iter().position(|column| {
+                column.name == if is_ingestion_time(name) { COMMIT_TIME } else { name }
+            })
         };
-        let decoded: Vec<Option<usize>> = table.schema.fields().iter().map(|field| position(field.name())).collect();
+        let decoded: Vec<Option<usize>> =
+            table.schema.fields().iter().map(|field| position(field.name())).collect();
         let has_key = !node.spec.key.is_empty();
         let key = if has_key {
             table.key.clone()
         } else {
-            (0..decoded.len()).filter(|at| decoded[*at].is_some()).map(KeyColumn::ascending).collect()
+            (0..decoded.len())
+                .filter(|at| decoded[*at].is_some())
+                .map(KeyColumn::ascending)
+                .collect()
         };
         Ok(CdcOperator {
             decoder: ChangeDecoder::new(
                 &node.spec,
-                node.spec.columns.iter().map(|column| table.schema.index_of(&column.name)).collect::<Result<_, _>>()?,
+                node.spec
+                    .columns
+                    .iter()
+                    .map(|column| table.schema.index_of(&column.name))
+                    .collect::<Result<_, _>>()?,
             ),
             identity: StateTable::new(TableDesc { key, distribution: 0, ..table.clone() })?,
             row_key: if has_key { None } else { Some(table.schema.index_of(ROW_KEY)?) },
@@ -122,7 +134,12 @@ impl CdcOperator {
     }
 
     /// Decodes the next packets of one generation, or starts a sweep.
-    fn decode(&mut self, packets: RecordBatch, mut next: usize, cx: &mut OpContext) -> Result<OperatorStep> {
+    fn decode(
+        &mut self,
+        packets: RecordBatch,
+        mut next: usize,
+        cx: &mut OpContext,
+    ) -> Result<OperatorStep> {
         let generation = CdcEnvelope::of_row(&packets, next).0.generation;
         while next < packets.num_rows() && self.decoder.rows() < CHUNK_ROWS {
             let (envelope, packet) = CdcEnvelope::of_row(&packets, next);
@@ -137,7 +154,10 @@ impl CdcOperator {
             self.decoder.decode(packet, envelope.is_copying, &mut cx.errors)?;
             let has_rejected = std::mem::take(&mut self.decoder.has_rejected);
             if has_rejected || records(packet)?.is_empty() {
-                self.changed.insert(REJECTED_VALUE_MARK, SnapshotMark { generation: 0, count: has_rejected.into() });
+                self.changed.insert(
+                    REJECTED_VALUE_MARK,
+                    SnapshotMark { generation: 0, count: has_rejected.into() },
+                );
             }
         }
         self.packets = (next < packets.num_rows()).then_some((packets, next));
@@ -148,19 +168,31 @@ impl CdcOperator {
         }
         let column = |(at, decoded): (usize, &Option<usize>)| match decoded {
             Some(decoded) => rows.column(*decoded).clone(),
-            None if Some(at) == self.row_key => Arc::new(BinaryArray::from_iter_values(std::iter::repeat_n(b"", count))) as ArrayRef,
+            None if Some(at) == self.row_key => {
+                Arc::new(BinaryArray::from_iter_values(std::iter::repeat_n(b"", count))) as ArrayRef
+            }
             None => new_null_array(self.table.desc.schema.field(at).data_type(), count),
         };
-        let rows = self.table.batch(self.decoded.iter().enumerate().map(column).collect(), count)?;
+        let rows =
+            self.table.batch(self.decoded.iter().enumerate().map(column).collect(), count)?;
         if self.row_key.is_some() {
             let actions = Some(actions.unwrap_or_else(|| vec![action::PUT; count]));
-            self.waiting = Some(RowsAwaitingMarks { digests: self.digests(&rows)?, rows, actions, generation });
+            self.waiting = Some(RowsAwaitingMarks {
+                digests: self.digests(&rows)?,
+                rows,
+                actions,
+                generation,
+            });
             return self.request_marks();
         }
         if generation != 0 {
-            let puts =
-                self.digests(&rows)?.into_iter().enumerate().filter(|(row, _)| actions.as_ref().is_none_or(|actions| actions[*row] > 0));
-            self.changed.extend(puts.map(|(_, digest)| (digest, SnapshotMark { generation, count: 1 })));
+            let puts = self
+                .digests(&rows)?
+                .into_iter()
+                .enumerate()
+                .filter(|(row, _)| actions.as_ref().is_none_or(|actions| actions[*row] > 0));
+            self.changed
+                .extend(puts.map(|(_, digest)| (digest, SnapshotMark { generation, count: 1 })));
         }
         Ok(OperatorStep::Emit(match actions {
             Some(actions) => Chunk::new(rows, actions.into())?,
@@ -171,23 +203,39 @@ impl CdcOperator {
     /// Asks for the marks of the waiting rows that this epoch has not changed.
     fn request_marks(&mut self) -> Result<OperatorStep> {
         self.stored.clear();
-        let mut digests: Vec<&RowDigest> =
-            self.waiting.iter().flat_map(|waiting| &waiting.digests).filter(|digest| !self.changed.contains_key(*digest)).collect();
+        let mut digests: Vec<&RowDigest> = self
+            .waiting
+            .iter()
+            .flat_map(|waiting| &waiting.digests)
+            .filter(|digest| !self.changed.contains_key(*digest))
+            .collect();
         digests.sort_unstable();
         digests.dedup();
-        let keys = self.marks.codec.encode(&[Arc::new(BinaryArray::from_iter_values(&digests))], digests.len())?;
-        Ok(OperatorStep::Need(vec![StateRequest::Get { table: self.marks.desc.id, keys: sorted(&keys)?.0 }]))
+        let keys = self
+            .marks
+            .codec
+            .encode(&[Arc::new(BinaryArray::from_iter_values(&digests))], digests.len())?;
+        Ok(OperatorStep::Need(vec![StateRequest::Get {
+            table: self.marks.desc.id,
+            keys: sorted(&keys)?.0,
+        }]))
     }
 
     /// Gives each row of a table without a key the number of its occurrence.
-    fn number(&mut self, waiting: &RowsAwaitingMarks, actions: &[i64], row_key: usize) -> Result<Chunk> {
+    fn number(
+        &mut self,
+        waiting: &RowsAwaitingMarks,
+        actions: &[i64],
+        row_key: usize,
+    ) -> Result<Chunk> {
         let (mut keys, mut is_kept) = (Vec::new(), Vec::new());
         for (digest, what) in waiting.digests.iter().zip(actions) {
             let mut number = 0;
             if *what != action::TRUNCATE {
                 let before = self.mark(digest).count_in(waiting.generation);
                 let count = before + what.signum();
-                self.changed.insert(*digest, SnapshotMark { generation: waiting.generation, count });
+                self.changed
+                    .insert(*digest, SnapshotMark { generation: waiting.generation, count });
                 number = before.min(count);
             }
             is_kept.push(number >= 0);
@@ -195,23 +243,37 @@ impl CdcOperator {
         }
         let mut columns = waiting.rows.columns().to_vec();
         columns[row_key] = Arc::new(BinaryArray::from_iter_values(keys));
-        Chunk::new(self.table.batch(columns, actions.len())?, actions.to_vec().into())?.filter(&BooleanArray::from(is_kept))
+        Chunk::new(self.table.batch(columns, actions.len())?, actions.to_vec().into())?
+            .filter(&BooleanArray::from(is_kept))
     }
 
     /// The deletion of those rows of a page that the snapshot did not have.
     fn unseen(&self, page: &RowsAwaitingMarks) -> Result<Chunk> {
         let number = |row: usize| {
-            let bytes = self.row_key.and_then(|at| page.rows.column(at).as_binary::<i32>().value(row).last_chunk().copied());
+            let bytes = self.row_key.and_then(|at| {
+                page.rows.column(at).as_binary::<i32>().value(row).last_chunk().copied()
+            });
             bytes.map_or(0, i64::from_be_bytes)
         };
         let is_unseen =
-            page.digests.iter().enumerate().map(|(row, digest)| Some(number(row) >= self.mark(digest).count_in(page.generation)));
-        Chunk::new(page.rows.clone(), vec![action::DELETE; page.digests.len()].into())?.filter(&is_unseen.collect())
+            page.digests.iter().enumerate().map(|(row, digest)| {
+                Some(number(row) >= self.mark(digest).count_in(page.generation))
+            });
+        Chunk::new(page.rows.clone(), vec![action::DELETE; page.digests.len()].into())?
+            .filter(&is_unseen.collect())
     }
 
     fn take_page(&mut self, page: StateRows) -> Result<()> {
-        let generation = self.sweep.as_ref().ok_or_else(|| Error::internal("a page of the table comes without a sweep"))?.generation;
-        let after = page.keys.as_ref().and_then(|keys| keys.iter().next_back().flatten()).map(<[u8]>::to_vec);
+        let generation = self
+            .sweep
+            .as_ref()
+            .ok_or_else(|| Error::internal("a page of the table comes without a sweep"))?
+            .generation;
+        let after = page
+            .keys
+            .as_ref()
+            .and_then(|keys| keys.iter().next_back().flatten())
+            .map(<[u8]>::to_vec);
         self.sweep = (!page.last).then_some(StaleRowSweep { generation, after });
         // A stored row keeps the digest that it had before its table was altered.
         let digests = match self.row_key {
@@ -224,7 +286,8 @@ impl CdcOperator {
                 .collect(),
             None => self.digests(&page.rows)?,
         };
-        self.waiting = Some(RowsAwaitingMarks { rows: page.rows, actions: None, digests, generation });
+        self.waiting =
+            Some(RowsAwaitingMarks { rows: page.rows, actions: None, digests, generation });
         self.needs_marks = true;
         Ok(())
     }
@@ -248,7 +311,11 @@ impl Operator for CdcOperator {
                 Some((actions, row_key)) => self.number(&waiting, actions, row_key)?,
                 None => self.unseen(&waiting)?,
             };
-            return Ok(if chunk.is_empty() { OperatorStep::Again } else { OperatorStep::Emit(chunk) });
+            return Ok(if chunk.is_empty() {
+                OperatorStep::Again
+            } else {
+                OperatorStep::Emit(chunk)
+            });
         }
         if let Some(sweep) = &self.sweep {
             return Ok(OperatorStep::Need(vec![StateRequest::Read {
@@ -267,10 +334,17 @@ impl Operator for CdcOperator {
         if rows.table == self.table.desc.id {
             return self.take_page(rows);
         }
-        let number = |column: usize, row: usize| rows.rows.column(column).as_primitive::<Int64Type>().value(row);
+        let number = |column: usize, row: usize| {
+            rows.rows.column(column).as_primitive::<Int64Type>().value(row)
+        };
         for (row, digest) in rows.rows.column(0).as_binary::<i32>().iter().enumerate() {
-            let digest = digest.and_then(|digest| digest.try_into().ok()).ok_or_else(|| Error::corruption("a mark has no digest"))?;
-            self.stored.insert(digest, SnapshotMark { generation: number(1, row) as u64, count: number(2, row) });
+            let digest = digest
+                .and_then(|digest| digest.try_into().ok())
+                .ok_or_else(|| Error::corruption("a mark has no digest"))?;
+            self.stored.insert(
+                digest,
+                SnapshotMark { generation: number(1, row) as u64, count: number(2, row) },
+            );
         }
         Ok(())
     }
@@ -278,13 +352,20 @@ impl Operator for CdcOperator {
     /// Marks are written at every barrier, so none stays in memory.
     fn barrier(&mut self, _barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         let changed = std::mem::take(&mut self.changed);
-        let numbers = |of: fn(&SnapshotMark) -> i64| Arc::new(Int64Array::from_iter_values(changed.values().map(of))) as ArrayRef;
+        let numbers = |of: fn(&SnapshotMark) -> i64| {
+            Arc::new(Int64Array::from_iter_values(changed.values().map(of))) as ArrayRef
+        };
         let columns = vec![
             Arc::new(BinaryArray::from_iter_values(changed.keys())),
             numbers(|mark| mark.generation as i64),
             numbers(|mark| mark.count),
         ];
-        cx.writes.extend(self.marks.write(columns, &changed.values().map(|mark| mark.count == 0).collect::<Vec<_>>())?);
+        cx.writes.extend(
+            self.marks.write(
+                columns,
+                &changed.values().map(|mark| mark.count == 0).collect::<Vec<_>>(),
+            )?,
+        );
         Ok(())
     }
 

@@ -20,7 +20,11 @@ pub struct ExpandOperator {
 impl ExpandOperator {
     /// From chunks of schema `input` to chunks of schema `output`.
     pub fn new(node: &ExpandNode, input: &SchemaRef, output: &SchemaRef) -> Result<Self> {
-        let projects = node.lists.iter().map(|list| ProjectOperator::new(list, input, output.clone())).collect::<Result<_>>()?;
+        let projects = node
+            .lists
+            .iter()
+            .map(|list| ProjectOperator::new(list, input, output.clone()))
+            .collect::<Result<_>>()?;
         Ok(ExpandOperator { projects, pending: None })
     }
 }
@@ -75,7 +79,12 @@ impl UnnestOperator {
 
 impl Operator for UnnestOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
-        let columns = self.node.columns.iter().map(|(column, is_list)| (chunk.column(*column).clone(), *is_list)).collect();
+        let columns = self
+            .node
+            .columns
+            .iter()
+            .map(|(column, is_list)| (chunk.column(*column).clone(), *is_list))
+            .collect();
         let unnesting = UnnestCursor::new(columns, chunk.num_rows())?;
         self.pending = Some((chunk, unnesting));
         Ok(())
@@ -92,7 +101,12 @@ impl Operator for UnnestOperator {
         }
         let batch = RecordBatch::try_new(self.schema.clone(), part.columns)?;
         Ok(OperatorStep::Emit(match chunk.weights() {
-            Some(weights) => Chunk::new(batch, Int64Array::from_iter_values(part.rows.values().iter().map(|row| weights[*row as usize])))?,
+            Some(weights) => Chunk::new(
+                batch,
+                Int64Array::from_iter_values(
+                    part.rows.values().iter().map(|row| weights[*row as usize]),
+                ),
+            )?,
             None => Chunk::append_only(batch),
         }))
     }

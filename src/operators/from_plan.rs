@@ -10,7 +10,9 @@ use super::functions::FunctionCallOperator;
 use super::functions::channel::FunctionChannel;
 use super::join::{HashJoin, IndexJoin};
 use super::linear::{BlackholeOperator, FilterOperator, ProjectOperator, RowIdGenerator};
-use super::materialize::{KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer, PartialRows};
+use super::materialize::{
+    KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer, PartialRows,
+};
 use super::models::history::HistoryOperator;
 use super::models::vector_index::VectorIndexWriter;
 use super::ordered::OrderedOperator;
@@ -23,8 +25,12 @@ use super::time::late::LateRowFilter;
 use super::time::splits::SplitWatermarks;
 use super::time::temporal::TemporalJoin;
 use arrow::datatypes::SchemaRef;
-use eddyline_protocol::plan::{DynamicFilterNode, MaterializeMode, RecursionNode, RecursionStepKind};
-use eddyline_protocol::{Fragment, FragmentGraph, FragmentHead, OperatorKind, OperatorNode, TableDesc};
+use eddyline_protocol::plan::{
+    DynamicFilterNode, MaterializeMode, RecursionNode, RecursionStepKind,
+};
+use eddyline_protocol::{
+    Fragment, FragmentGraph, FragmentHead, OperatorKind, OperatorNode, TableDesc,
+};
 use eddyline_types::{Error, OperatorId, Result, ShardId, TableId, vnode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,23 +61,42 @@ pub struct ShardSpec<'a> {
 
 impl ShardSpec<'_> {
     pub(crate) fn table(&self, id: TableId) -> Result<TableDesc> {
-        self.graph.table(id).cloned().ok_or_else(|| Error::internal(format!("the plan has no state table {id}")))
+        self.graph
+            .table(id)
+            .cloned()
+            .ok_or_else(|| Error::internal(format!("the plan has no state table {id}")))
     }
 
     /// The operator, with the cleanup of those of its tables that expire.
-    fn expiring(&self, operator: Box<dyn Operator>, tables: &[TableId]) -> Result<Box<dyn Operator>> {
+    fn expiring(
+        &self,
+        operator: Box<dyn Operator>,
+        tables: &[TableId],
+    ) -> Result<Box<dyn Operator>> {
         let expiries = self.graph.expiries.iter().filter(|expiry| tables.contains(&expiry.table));
-        let expiries: Vec<_> = expiries.map(|expiry| Ok((expiry.clone(), self.table(expiry.table)?))).collect::<Result<_>>()?;
-        Ok(if expiries.is_empty() { operator } else { Box::new(ExpiringOperator::new(operator, expiries, self.backfill_rows)?) })
+        let expiries: Vec<_> = expiries
+            .map(|expiry| Ok((expiry.clone(), self.table(expiry.table)?)))
+            .collect::<Result<_>>()?;
+        Ok(if expiries.is_empty() {
+            operator
+        } else {
+            Box::new(ExpiringOperator::new(operator, expiries, self.backfill_rows)?)
+        })
     }
 
     /// A table with a connector has two generators for one key. Its statements take the odd IDs, and its connector the even ones.
     fn row_id_generator(&self, schema: &SchemaRef) -> RowIdGenerator {
-        let dml = self.graph.fragments.iter().find(|fragment| matches!(fragment.head, FragmentHead::Dml { .. }));
+        let dml = self
+            .graph
+            .fragments
+            .iter()
+            .find(|fragment| matches!(fragment.head, FragmentHead::Dml { .. }));
         match dml.filter(|_| self.row_id_generators() > 1) {
-            Some(dml) => {
-                RowIdGenerator::new(schema.clone(), 2 * self.shard.index + u32::from(dml.id == self.shard.fragment), 2 * self.shards)
-            }
+            Some(dml) => RowIdGenerator::new(
+                schema.clone(),
+                2 * self.shard.index + u32::from(dml.id == self.shard.fragment),
+                2 * self.shards,
+            ),
             None => RowIdGenerator::new(schema.clone(), self.shard.index, self.shards),
         }
     }
@@ -84,39 +109,72 @@ impl ShardSpec<'_> {
     fn reads_changes_by_key(&self) -> bool {
         let is_keyed = |fragment: &Fragment| matches!(&fragment.head, FragmentHead::Source { spec, .. } if !spec.key.is_empty());
         self.graph.fragments.iter().any(is_keyed)
-            && self.graph.fragments.iter().any(|fragment| matches!(fragment.head, FragmentHead::Dml { .. }))
+            && self
+                .graph
+                .fragments
+                .iter()
+                .any(|fragment| matches!(fragment.head, FragmentHead::Dml { .. }))
     }
 
-    fn dynamic_filter(&self, node: &DynamicFilterNode, schema: &SchemaRef) -> Result<Box<dyn Operator>> {
+    fn dynamic_filter(
+        &self,
+        node: &DynamicFilterNode,
+        schema: &SchemaRef,
+    ) -> Result<Box<dyn Operator>> {
         let vnodes = vnode::range_of_shard(self.shard.index, self.shards);
-        Ok(Box::new(DynamicFilter::new(node, schema, vnodes, self.backfill_rows, &|id| self.table(id))?))
+        Ok(Box::new(DynamicFilter::new(node, schema, vnodes, self.backfill_rows, &|id| {
+            self.table(id)
+        })?))
     }
 }
 
 /// The operator of a chain node; `input` is the schema of the chunks that enter it (on port 0).
-pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaRef) -> Result<Box<dyn Operator>> {
+pub fn chain_operator(
+    spec: &ShardSpec<'_>,
+    node: &OperatorNode,
+    input: &SchemaRef,
+) -> Result<Box<dyn Operator>> {
     let operator: Box<dyn Operator> = match &node.kind {
         OperatorKind::RowId => Box::new(spec.row_id_generator(&node.schema)),
-        OperatorKind::Filter { predicate } => {
-            Box::new(FilterOperator::new(predicate, input)?.checking_only_puts(spec.reads_changes_by_key()))
+        OperatorKind::Filter { predicate } => Box::new(
+            FilterOperator::new(predicate, input)?.checking_only_puts(spec.reads_changes_by_key()),
+        ),
+        OperatorKind::Project { exprs } => {
+            Box::new(ProjectOperator::new(exprs, input, node.schema.clone())?)
         }
-        OperatorKind::Project { exprs } => Box::new(ProjectOperator::new(exprs, input, node.schema.clone())?),
-        OperatorKind::HashAgg(agg) => Box::new(HashAgg::new(agg, input, node.schema.clone(), &|id| spec.table(id))?),
+        OperatorKind::HashAgg(agg) => {
+            Box::new(HashAgg::new(agg, input, node.schema.clone(), &|id| spec.table(id))?)
+        }
         OperatorKind::PartialAgg(agg) => Box::new(PartialAgg::new(agg, input, &node.schema)?),
         OperatorKind::Expand(expand) => Box::new(ExpandOperator::new(expand, input, &node.schema)?),
         OperatorKind::Unnest(unnest) => Box::new(UnnestOperator::new(unnest, node.schema.clone())),
-        OperatorKind::GroupAgg(agg) => Box::new(OrderedOperator::groups(agg, input, &node.schema, &|id| spec.table(id))?),
-        OperatorKind::Top(top) => Box::new(OrderedOperator::top(top, input, &node.schema, spec.table(top.rows.state)?)?),
-        OperatorKind::Window(window) => Box::new(OrderedOperator::window(window, input, &node.schema, spec.table(window.rows.state)?)?),
+        OperatorKind::GroupAgg(agg) => {
+            Box::new(OrderedOperator::groups(agg, input, &node.schema, &|id| spec.table(id))?)
+        }
+        OperatorKind::Top(top) => {
+            Box::new(OrderedOperator::top(top, input, &node.schema, spec.table(top.rows.state)?)?)
+        }
+        OperatorKind::Window(window) => Box::new(OrderedOperator::window(
+            window,
+            input,
+            &node.schema,
+            spec.table(window.rows.state)?,
+        )?),
         OperatorKind::Materialize(m) => match m.mode {
             MaterializeMode::Keyed => Box::new(KeyedMaterializer::new(spec.table(m.table)?)?),
             MaterializeMode::Overwrite => {
                 let table = spec.table(m.table)?;
                 let partial = PartialRows::of(spec.graph, &table)?;
                 let has_row_ids = partial.is_none() && spec.row_id_generators() == 1;
-                Box::new(OverwriteMaterializer::new(table)?.completing(partial).with_row_ids(has_row_ids))
+                Box::new(
+                    OverwriteMaterializer::new(table)?
+                        .completing(partial)
+                        .with_row_ids(has_row_ids),
+                )
             }
-            MaterializeMode::KeepFirst => Box::new(OverwriteMaterializer::new(spec.table(m.table)?)?.keeping_first()),
+            MaterializeMode::KeepFirst => {
+                Box::new(OverwriteMaterializer::new(spec.table(m.table)?)?.keeping_first())
+            }
             MaterializeMode::Multiset => Box::new(MultisetMaterializer::new(spec.table(m.table)?)?),
         },
         OperatorKind::Sink(sink) => match &sink.log {
@@ -129,53 +187,116 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaR
                 spec.handover.clone(),
             )?),
         },
-        OperatorKind::Watermark(node) => Box::new(SplitWatermarks::new(node, input, &|id| spec.table(id))?),
-        OperatorKind::LateRows(node) => {
-            Box::new(LateRowFilter::new(node, input, spec.graph, spec.table(node.state)?, spec.shard.index == 0)?)
+        OperatorKind::Watermark(node) => {
+            Box::new(SplitWatermarks::new(node, input, &|id| spec.table(id))?)
         }
+        OperatorKind::LateRows(node) => Box::new(LateRowFilter::new(
+            node,
+            input,
+            spec.graph,
+            spec.table(node.state)?,
+            spec.shard.index == 0,
+        )?),
         OperatorKind::DeriveWatermarks(all) => Box::new(DeriveWatermarks::new(all)?),
         OperatorKind::DynamicFilter(filter) => spec.dynamic_filter(filter, input)?,
-        OperatorKind::AsOfJoin(join) => Box::new(OrderedOperator::as_of(join, input, &node.schema, spec.table(join.rows.state)?)?),
+        OperatorKind::AsOfJoin(join) => Box::new(OrderedOperator::as_of(
+            join,
+            input,
+            &node.schema,
+            spec.table(join.rows.state)?,
+        )?),
         OperatorKind::VectorIndex(index) => {
-            let heads = spec.table(spec.graph.materialized().ok_or_else(|| Error::internal("a vector index without a table"))?)?;
-            Box::new(VectorIndexWriter::new(index, input, heads, &|id| spec.table(id), spec.segment_bytes, spec.shared_segments.clone())?)
+            let heads = spec.table(
+                spec.graph
+                    .materialized()
+                    .ok_or_else(|| Error::internal("a vector index without a table"))?,
+            )?;
+            Box::new(VectorIndexWriter::new(
+                index,
+                input,
+                heads,
+                &|id| spec.table(id),
+                spec.segment_bytes,
+                spec.shared_segments.clone(),
+            )?)
         }
         OperatorKind::Embed(embed) => {
-            let queue = spec.call_queues.get(&node.id).cloned().ok_or_else(|| Error::internal("an embedding operator has no queue"))?;
-            Box::new(DeferredCallOperator::new(embed, [input, &node.schema], &|id| spec.table(id), queue)?)
+            let queue = spec
+                .call_queues
+                .get(&node.id)
+                .cloned()
+                .ok_or_else(|| Error::internal("an embedding operator has no queue"))?;
+            Box::new(DeferredCallOperator::new(
+                embed,
+                [input, &node.schema],
+                &|id| spec.table(id),
+                queue,
+            )?)
         }
         OperatorKind::FunctionCall(call) => {
-            let channel = spec.function_channels.get(&node.id).cloned().ok_or_else(|| Error::internal("a function call has no channel"))?;
+            let channel = spec
+                .function_channels
+                .get(&node.id)
+                .cloned()
+                .ok_or_else(|| Error::internal("a function call has no channel"))?;
             Box::new(FunctionCallOperator::new(spec, call, [input, &node.schema], channel)?)
         }
-        OperatorKind::History(history) => Box::new(HistoryOperator::new(history, input, &node.schema, spec.table(history.state)?)?),
+        OperatorKind::History(history) => Box::new(HistoryOperator::new(
+            history,
+            input,
+            &node.schema,
+            spec.table(history.state)?,
+        )?),
     };
     spec.expiring(operator, &node.kind.tables())
 }
 
 /// The operator of a fragment's head (join, backfill). `None` for source, DML and receive heads, which the task implements itself.
-pub fn head_operator(spec: &ShardSpec<'_>, fragment: &Fragment) -> Result<Option<Box<dyn Operator>>> {
+pub fn head_operator(
+    spec: &ShardSpec<'_>,
+    fragment: &Fragment,
+) -> Result<Option<Box<dyn Operator>>> {
     Ok(match &fragment.head {
-        FragmentHead::Source { .. } | FragmentHead::Dml { .. } | FragmentHead::Receive { .. } => None,
+        FragmentHead::Source { .. } | FragmentHead::Dml { .. } | FragmentHead::Receive { .. } => {
+            None
+        }
         FragmentHead::Join(join) => {
-            let operator = Box::new(HashJoin::new(join, fragment.head_schema.clone(), &|id| spec.table(id))?);
+            let operator =
+                Box::new(HashJoin::new(join, fragment.head_schema.clone(), &|id| spec.table(id))?);
             Some(spec.expiring(operator, &fragment.head.tables())?)
         }
-        FragmentHead::DynamicFilter(filter) => Some(spec.dynamic_filter(filter, &fragment.head_schema)?),
-        FragmentHead::TemporalJoin(join) => {
-            let upstream =
-                spec.upstream.cloned().ok_or_else(|| Error::internal(format!("the joined table {} is not known", join.table)))?;
-            Some(Box::new(TemporalJoin::new(join, upstream, &fragment.head_schema, &|id| spec.table(id))?))
+        FragmentHead::DynamicFilter(filter) => {
+            Some(spec.dynamic_filter(filter, &fragment.head_schema)?)
         }
-        FragmentHead::IndexJoin(join) => Some(Box::new(IndexJoin::new(join, spec.upstream, &fragment.head_schema, &|id| spec.table(id))?)),
-        FragmentHead::Cdc(node) => Some(Box::new(crate::cdc::CdcOperator::new(node, spec.table(node.table)?, spec.table(node.marks)?)?)),
+        FragmentHead::TemporalJoin(join) => {
+            let upstream = spec.upstream.cloned().ok_or_else(|| {
+                Error::internal(format!("the joined table {} is not known", join.table))
+            })?;
+            Some(Box::new(TemporalJoin::new(join, upstream, &fragment.head_schema, &|id| {
+                spec.table(id)
+            })?))
+        }
+        FragmentHead::IndexJoin(join) => {
+            Some(Box::new(IndexJoin::new(join, spec.upstream, &fragment.head_schema, &|id| {
+                spec.table(id)
+            })?))
+        }
+        FragmentHead::Cdc(node) => Some(Box::new(crate::cdc::CdcOperator::new(
+            node,
+            spec.table(node.table)?,
+            spec.table(node.marks)?,
+        )?)),
         FragmentHead::Recursion(node) => Some(Box::new(recursion(spec, fragment, node)?)),
         FragmentHead::Backfill { edge, table, columns, progress, .. } => {
-            let edge_columns = spec.graph.edges.iter().find(|e| e.id == *edge).map(|e| e.columns.len());
+            let edge_columns =
+                spec.graph.edges.iter().find(|e| e.id == *edge).map(|e| e.columns.len());
             let upstream = spec.upstream.filter(|t| t.id == *table).cloned();
             Some(Box::new(BackfillOperator::new(BackfillSpec {
-                upstream: upstream.ok_or_else(|| Error::internal(format!("the backfilled table {table} is not known")))?,
-                edge_columns: edge_columns.ok_or_else(|| Error::internal(format!("the plan has no edge {edge}")))?,
+                upstream: upstream.ok_or_else(|| {
+                    Error::internal(format!("the backfilled table {table} is not known"))
+                })?,
+                edge_columns: edge_columns
+                    .ok_or_else(|| Error::internal(format!("the plan has no edge {edge}")))?,
                 columns: columns.clone(),
                 schema: fragment.head_schema.clone(),
                 progress: spec.table(*progress)?,
@@ -186,22 +307,45 @@ pub fn head_operator(spec: &ShardSpec<'_>, fragment: &Fragment) -> Result<Option
     })
 }
 
-fn recursion(spec: &ShardSpec<'_>, fragment: &Fragment, node: &RecursionNode) -> Result<RecursionOperator> {
+fn recursion(
+    spec: &ShardSpec<'_>,
+    fragment: &Fragment,
+    node: &RecursionNode,
+) -> Result<RecursionOperator> {
     let mut input = with_round_column(&fragment.head_schema);
     let (mut steps, mut joins) = (Vec::new(), 0);
     for step in &node.steps {
         steps.push(match &step.kind {
             RecursionStepKind::Linear(kind) => {
-                let node = OperatorNode { id: fragment.head_id, kind: kind.clone(), schema: step.schema.clone() };
-                TermStep { port: 0, other: None, tables: Vec::new(), operator: chain_operator(spec, &node, &input)? }
+                let node = OperatorNode {
+                    id: fragment.head_id,
+                    kind: kind.clone(),
+                    schema: step.schema.clone(),
+                };
+                TermStep {
+                    port: 0,
+                    other: None,
+                    tables: Vec::new(),
+                    operator: chain_operator(spec, &node, &input)?,
+                }
             }
             RecursionStepKind::Join { join, port } => {
                 joins += 1;
-                let operator = Box::new(HashJoin::new(join, step.schema.clone(), &|id| spec.table(id))?.fully_resident());
-                TermStep { port: *port, other: Some(joins), tables: vec![join.left.state, join.right.state], operator }
+                let operator = Box::new(
+                    HashJoin::new(join, step.schema.clone(), &|id| spec.table(id))?
+                        .fully_resident(),
+                );
+                TermStep {
+                    port: *port,
+                    other: Some(joins),
+                    tables: vec![join.left.state, join.right.state],
+                    operator,
+                }
             }
         });
         input = step.schema.clone();
     }
-    RecursionOperator::new(node, &fragment.head_schema, RecursiveTerm::new(steps), &|id| spec.table(id))
+    RecursionOperator::new(node, &fragment.head_schema, RecursiveTerm::new(steps), &|id| {
+        spec.table(id)
+    })
 }

@@ -29,6 +29,8 @@ pub use eddyline_expr::memory::limit as process_memory_limit;
 pub use eddyline_hnsw::SharedSegments;
 pub use external::queue::CallQueue;
 pub use from_plan::{ShardSpec, chain_operator, head_operator};
-pub use operator::{IngestEvent, OpContext, Operator, OperatorStep, ScanCredit, StateRequest, StateRows};
+pub use operator::{
+    IngestEvent, OpContext, Operator, OperatorStep, ScanCredit, StateRequest, StateRows,
+};
 pub use row_errors::nullable;
 pub use sink::SinkLogProgress;

@@ -52,13 +52,18 @@ impl FilterOperator {
         let mask = match chunk.weights().filter(|_| self.checks_only_puts) {
             None => self.evaluate(&chunk, cx)?,
             Some(actions) => {
-                let is_put = BooleanArray::from(Vec::from_iter(actions.iter().map(|of| *of == action::PUT)));
+                let is_put =
+                    BooleanArray::from(Vec::from_iter(actions.iter().map(|of| *of == action::PUT)));
                 if is_put.true_count() == 0 {
                     return Ok(chunk);
                 }
                 let checked = self.evaluate(&chunk.filter(&is_put)?, cx)?;
                 let mut results = checked.iter();
-                is_put.values().iter().map(|is_put| if is_put { results.next().flatten() } else { Some(true) }).collect()
+                is_put
+                    .values()
+                    .iter()
+                    .map(|is_put| if is_put { results.next().flatten() } else { Some(true) })
+                    .collect()
             }
         };
         let all = mask.null_count() == 0 && mask.values().count_set_bits() == mask.len();
@@ -69,7 +74,9 @@ impl FilterOperator {
         let mut errors = Vec::new();
         let mask = self.predicate.evaluate(chunk.batch(), &mut errors)?;
         row_errors::record(cx, &self.text, chunk, &errors);
-        mask.as_boolean_opt().cloned().ok_or_else(|| Error::internal(format!("the condition {} is not boolean", self.text)))
+        mask.as_boolean_opt()
+            .cloned()
+            .ok_or_else(|| Error::internal(format!("the condition {} is not boolean", self.text)))
     }
 }
 
@@ -105,10 +112,18 @@ impl ProjectOperator {
     /// A projection from chunks of schema `input` to chunks of schema `output`.
     pub fn new(exprs: &[Expr], input: &Schema, output: SchemaRef) -> Result<Self> {
         let compile = |(e, field): (&Expr, &FieldRef)| {
-            Ok((CompiledExpr::compile(&e.bytes, input)?.with_result_type(field.data_type()), e.text.clone()))
+            Ok((
+                CompiledExpr::compile(&e.bytes, input)?.with_result_type(field.data_type()),
+                e.text.clone(),
+            ))
         };
         let exprs = exprs.iter().zip(output.fields()).map(compile).collect::<Result<_>>()?;
-        Ok(ProjectOperator { exprs, schema: row_errors::nullable(&output), splitter: BatchSplitter::default(), pending: None })
+        Ok(ProjectOperator {
+            exprs,
+            schema: row_errors::nullable(&output),
+            splitter: BatchSplitter::default(),
+            pending: None,
+        })
     }
 }
 
@@ -119,7 +134,9 @@ impl Operator for ProjectOperator {
     }
 
     fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
-        let Some(chunk) = self.pending.take().filter(|chunk| !chunk.is_empty()) else { return Ok(OperatorStep::Done) };
+        let Some(chunk) = self.pending.take().filter(|chunk| !chunk.is_empty()) else {
+            return Ok(OperatorStep::Done);
+        };
         let available = chunk.num_rows();
         let (rows, (part, results)) = self.splitter.next(available, |rows| {
             let part = if rows == available { chunk.clone() } else { chunk.slice(0, rows) };
@@ -180,12 +197,18 @@ impl RowIdGenerator {
 impl Operator for RowIdGenerator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         if chunk.weights().is_some() {
-            return Err(Error::internal("row ids are given to new rows only, and a row of a chunk has a weight that is not 1"));
+            return Err(Error::internal(
+                "row ids are given to new rows only, and a row of a chunk has a weight that is not 1",
+            ));
         }
-        let next = self.next.as_mut().ok_or_else(|| Error::internal("a row came before the first barrier"))?;
+        let next = self
+            .next
+            .as_mut()
+            .ok_or_else(|| Error::internal("a row came before the first barrier"))?;
         let (stride, rows) = (u64::from(self.shards), chunk.num_rows() as u64);
         // IDs only need to be unique, so wrapping to negative numbers in 2039 is harmless.
-        let ids = Int64Array::from_iter_values((0..rows).map(|i| next.wrapping_add(i * stride) as i64));
+        let ids =
+            Int64Array::from_iter_values((0..rows).map(|i| next.wrapping_add(i * stride) as i64));
         *next = next.wrapping_add(rows * stride);
         let mut columns = chunk.batch().columns().to_vec();
         columns.insert(self.position.min(columns.len()), Arc::new(ids));
@@ -218,7 +241,9 @@ pub struct BlackholeOperator {
 impl BlackholeOperator {
     /// A sink; `relation` labels its counter.
     pub fn new(relation: eddyline_types::ObjectId) -> Self {
-        BlackholeOperator { rows: metrics::counter!("eddyline_sink_rows_total", "relation" => relation.to_string()) }
+        BlackholeOperator {
+            rows: metrics::counter!("eddyline_sink_rows_total", "relation" => relation.to_string()),
+        }
     }
 }
 

@@ -59,14 +59,18 @@ pub fn record_call(cx: &mut OpContext, expression: &str, error: &eddyline_types:
 
 /// The schema with all columns nullable: a failed row is NULL whatever the plan promises.
 pub fn nullable(schema: &Schema) -> SchemaRef {
-    Arc::new(Schema::new(schema.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()))
+    Arc::new(Schema::new(
+        schema.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect::<Vec<_>>(),
+    ))
 }
 
 /// Arrow's JSON writer cannot format a date or timestamp that is infinite, or later than chrono's last year.
 fn with_extreme_times_as_text(row: &RecordBatch) -> Option<RecordBatch> {
     let options = FormatOptions::default();
-    let is_extreme =
-        |column: &ArrayRef| ArrayFormatter::try_new(column, &options).is_ok_and(|times| times.value(0).try_to_string().is_err());
+    let is_extreme = |column: &ArrayRef| {
+        ArrayFormatter::try_new(column, &options)
+            .is_ok_and(|times| times.value(0).try_to_string().is_err())
+    };
     let shown = |column: &ArrayRef| -> ArrayRef {
         if column.data_type().is_temporal() && is_extreme(column) {
             Arc::new(StringArray::from(vec![TextColumn::new(column.as_ref()).text(0)]))
@@ -77,7 +81,12 @@ fn with_extreme_times_as_text(row: &RecordBatch) -> Option<RecordBatch> {
     if row.num_columns() == 0 {
         return Some(row.clone());
     }
-    let columns = row.schema_ref().fields().iter().zip(row.columns()).map(|(field, column)| (field.name(), shown(column), true));
+    let columns = row
+        .schema_ref()
+        .fields()
+        .iter()
+        .zip(row.columns())
+        .map(|(field, column)| (field.name(), shown(column), true));
     RecordBatch::try_from_iter_with_nullable(columns).ok()
 }
 

@@ -68,7 +68,8 @@ impl SinkLogProgress {
 
     /// When the oldest undelivered change reached the sink, in Unix milliseconds.
     pub fn waiting_since(&self) -> Option<u64> {
-        self.arrivals().oldest(self.delivered.load(Ordering::Relaxed), self.written.load(Ordering::Relaxed))
+        self.arrivals()
+            .oldest(self.delivered.load(Ordering::Relaxed), self.written.load(Ordering::Relaxed))
     }
 
     fn note_event_times(&self, position: i64, times: EventTimes) {
@@ -112,7 +113,11 @@ impl SinkLogProgress {
             rejected.recorded_in = epoch;
         }
         // The other half is left to the operators before this one.
-        records.extend(std::iter::from_fn(|| rejected.waiting.pop_first()).take(MAX_RECORDS_PER_EPOCH / 2).map(|(_, record)| record));
+        records.extend(
+            std::iter::from_fn(|| rejected.waiting.pop_first())
+                .take(MAX_RECORDS_PER_EPOCH / 2)
+                .map(|(_, record)| record),
+        );
         rejected.waiting.keys().next().map_or(delivered, |first| delivered.min(*first))
     }
 }
@@ -149,8 +154,16 @@ impl SinkLogWriter {
     ) -> Result<Self> {
         let log = table(node.changes)?;
         // A table would apply the deletion of key 1.00 to the new row of key 1.0.
-        let is_canonical = |at: usize| target_is_table && node.mode == SinkMode::Upserts && *schema.field(at).data_type() == NUMERIC;
-        let key = node.key.iter().map(|at| KeyColumn { is_canonical: is_canonical(*at), ..KeyColumn::ascending(*at) }).collect();
+        let is_canonical = |at: usize| {
+            target_is_table
+                && node.mode == SinkMode::Upserts
+                && *schema.field(at).data_type() == NUMERIC
+        };
+        let key = node
+            .key
+            .iter()
+            .map(|at| KeyColumn { is_canonical: is_canonical(*at), ..KeyColumn::ascending(*at) })
+            .collect();
         let rows = TableDesc { schema: schema.clone(), key, distribution: 0, ..log.clone() };
         Ok(SinkLogWriter {
             log: StateTable::new(log)?,
@@ -159,7 +172,11 @@ impl SinkLogWriter {
             schema,
             mode: node.mode,
             handover,
-            watermarks: node.watermarks.iter().map(|(column, bound)| Ok((*column, CompiledBound::new(bound)?))).collect::<Result<_>>()?,
+            watermarks: node
+                .watermarks
+                .iter()
+                .map(|(column, bound)| Ok((*column, CompiledBound::new(bound)?)))
+                .collect::<Result<_>>()?,
             changes: Vec::new(),
             next: 0,
             first: 0,
@@ -170,14 +187,24 @@ impl SinkLogWriter {
     }
 
     /// Appends rows with their change kinds.
-    fn append(&mut self, columns: &[ArrayRef], changes: Vec<i16>, cx: &mut OpContext) -> Result<()> {
+    fn append(
+        &mut self,
+        columns: &[ArrayRef],
+        changes: Vec<i16>,
+        cx: &mut OpContext,
+    ) -> Result<()> {
         let rows = changes.len();
         let positions = Int64Array::from_iter_values(self.next..self.next + rows as i64);
         self.next += rows as i64;
         let mut all: Vec<ArrayRef> = vec![Arc::new(positions), Arc::new(Int16Array::from(changes))];
         all.extend(columns.iter().cloned());
         let keys = self.log.keys(&all, rows)?;
-        cx.writes.push(TableWrite { table: self.log.desc.id, keys, rows: self.log.batch(all, rows)?, tombstones: None });
+        cx.writes.push(TableWrite {
+            table: self.log.desc.id,
+            keys,
+            rows: self.log.batch(all, rows)?,
+            tombstones: None,
+        });
         Ok(())
     }
 
@@ -187,15 +214,24 @@ impl SinkLogWriter {
         }
         let mut picks = Vec::new();
         for row in 0..chunk.num_rows() {
-            let times = usize::try_from(chunk.weight(row)).map_err(|_| Error::internal("an append-only sink received a retraction"))?;
+            let times = usize::try_from(chunk.weight(row))
+                .map_err(|_| Error::internal("an append-only sink received a retraction"))?;
             picks.extend(std::iter::repeat_n(row as u32, times));
         }
         self.append_picked(chunk, &picks, vec![change::PUT; picks.len()], cx)
     }
 
-    fn append_picked(&mut self, rows: &Chunk, picks: &[u32], changes: Vec<i16>, cx: &mut OpContext) -> Result<()> {
-        for (picks, changes) in picks.chunks(WRITE_BATCH_ROWS).zip(changes.chunks(WRITE_BATCH_ROWS)) {
-            let taken = compute::take_record_batch(rows.batch(), &UInt32Array::from(picks.to_vec()))?;
+    fn append_picked(
+        &mut self,
+        rows: &Chunk,
+        picks: &[u32],
+        changes: Vec<i16>,
+        cx: &mut OpContext,
+    ) -> Result<()> {
+        for (picks, changes) in picks.chunks(WRITE_BATCH_ROWS).zip(changes.chunks(WRITE_BATCH_ROWS))
+        {
+            let taken =
+                compute::take_record_batch(rows.batch(), &UInt32Array::from(picks.to_vec()))?;
             self.append(taken.columns(), changes.to_vec(), cx)?;
         }
         Ok(())
@@ -205,7 +241,8 @@ impl SinkLogWriter {
     fn append_net(&mut self, net: &ConsolidatedChunk, cx: &mut OpContext) -> Result<()> {
         let (mut picks, mut changes) = (Vec::new(), Vec::new());
         for group in net.order.chunk_by(|_, next| next.repeats) {
-            let (new, old): (Vec<&ConsolidatedRow>, Vec<&ConsolidatedRow>) = group.iter().partition(|l| l.weight > 0);
+            let (new, old): (Vec<&ConsolidatedRow>, Vec<&ConsolidatedRow>) =
+                group.iter().partition(|l| l.weight > 0);
             if self.mode == SinkMode::Puts {
                 for row in new {
                     picks.extend(std::iter::repeat_n(row.row, row.weight as usize));
@@ -213,8 +250,11 @@ impl SinkLogWriter {
                 continue;
             }
             if new.len() > 1 || old.len() > 1 || group.iter().any(|l| l.weight.abs() > 1) {
-                let row = crate::row_errors::row_json(net.rows.batch(), group[0].row as usize).unwrap_or_default();
-                return Err(Error::internal("a sink would have two rows with one key").with_detail(row));
+                let row = crate::row_errors::row_json(net.rows.batch(), group[0].row as usize)
+                    .unwrap_or_default();
+                return Err(
+                    Error::internal("a sink would have two rows with one key").with_detail(row)
+                );
             }
             match (old.first(), new.first(), self.mode) {
                 (Some(old), Some(new), SinkMode::Pairs) => {
@@ -235,9 +275,16 @@ impl SinkLogWriter {
         if self.mode == SinkMode::Puts {
             changes = vec![change::PUT; picks.len()];
         }
-        if self.rows.desc.key.iter().any(|key| eddyline_types::key::has_variants(self.schema.field(key.column).data_type())) {
+        if self
+            .rows
+            .desc
+            .key
+            .iter()
+            .any(|key| eddyline_types::key::has_variants(self.schema.field(key.column).data_type()))
+        {
             // The target may take a deleted key and a new one for equal, such as 1 day and 24 hours.
-            let (deletes, others): (Vec<_>, Vec<_>) = picks.into_iter().zip(changes).partition(|(_, kind)| *kind == change::DELETE);
+            let (deletes, others): (Vec<_>, Vec<_>) =
+                picks.into_iter().zip(changes).partition(|(_, kind)| *kind == change::DELETE);
             (picks, changes) = deletes.into_iter().chain(others).unzip();
         }
         self.append_picked(&net.rows, &picks, changes, cx)
@@ -246,7 +293,10 @@ impl SinkLogWriter {
     /// Publishes the event times if all rows so far are in the log.
     fn note_event_times(&self, cx: &OpContext) -> Result<()> {
         if !self.watermarks.is_empty() && self.changes.is_empty() {
-            let times = self.watermarks.iter().map(|(column, bound)| Ok((*column, bound.event_time(&cx.watermarks)?)));
+            let times = self
+                .watermarks
+                .iter()
+                .map(|(column, bound)| Ok((*column, bound.event_time(&cx.watermarks)?)));
             self.handover.note_event_times(self.next, times.collect::<Result<_>>()?);
         }
         Ok(())
@@ -258,12 +308,20 @@ impl SinkLogWriter {
         while start < gone.end {
             let end = gone.end.min(start + WRITE_BATCH_ROWS as i64);
             let rows = (end - start) as usize;
-            let mut columns: Vec<ArrayRef> =
-                vec![Arc::new(Int64Array::from_iter_values(start..end)), Arc::new(Int16Array::from(vec![0; rows]))];
-            columns.extend(self.schema.fields().iter().map(|f| new_null_array(f.data_type(), rows)));
+            let mut columns: Vec<ArrayRef> = vec![
+                Arc::new(Int64Array::from_iter_values(start..end)),
+                Arc::new(Int16Array::from(vec![0; rows])),
+            ];
+            columns
+                .extend(self.schema.fields().iter().map(|f| new_null_array(f.data_type(), rows)));
             let keys = self.log.keys(&columns, rows)?;
             let tombstones = Some(vec![true; rows].into());
-            cx.writes.push(TableWrite { table: self.log.desc.id, keys, rows: self.log.batch(columns, rows)?, tombstones });
+            cx.writes.push(TableWrite {
+                table: self.log.desc.id,
+                keys,
+                rows: self.log.batch(columns, rows)?,
+                tombstones,
+            });
             start = end;
         }
         self.first = gone.end;
@@ -286,7 +344,8 @@ impl Operator for SinkLogWriter {
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
         if rows.rows.num_rows() > 0 {
-            let value = |column: usize| rows.rows.column(column).as_primitive::<Int64Type>().value(0);
+            let value =
+                |column: usize| rows.rows.column(column).as_primitive::<Int64Type>().value(0);
             (self.next, self.first, self.first_epoch) = (value(0), value(1), Some(value(2)));
             self.handover.written.store(self.next, Ordering::Relaxed);
             self.handover.delivered.fetch_max(self.first, Ordering::Relaxed);
@@ -307,7 +366,10 @@ impl Operator for SinkLogWriter {
         cx.is_changed |= self.truncates_at.is_some();
         self.truncates_at = self.truncates_at.map(|_| cx.now_micros + TRUNCATION_PAUSE_MICROS);
         let may_cancel_out = barrier.kind == BarrierKind::Spill && self.mode != SinkMode::Appends;
-        if !barrier.writes_state() || may_cancel_out && ConsolidatedChunk::hold(&self.rows, &self.schema, &mut self.changes)? {
+        if !barrier.writes_state()
+            || may_cancel_out
+                && ConsolidatedChunk::hold(&self.rows, &self.schema, &mut self.changes)?
+        {
             return self.note_event_times(cx);
         }
         // Delivered rows are committed, so they precede this checkpoint's rows in the log.
@@ -315,10 +377,12 @@ impl Operator for SinkLogWriter {
         let before = (self.next, self.first, self.first_epoch);
         let changes = std::mem::take(&mut self.changes);
         if delivered > self.first {
-            let most = TRUNCATED_VALUES / self.log.desc.schema.fields().len() + changes.iter().map(Chunk::num_rows).sum::<usize>();
+            let most = TRUNCATED_VALUES / self.log.desc.schema.fields().len()
+                + changes.iter().map(Chunk::num_rows).sum::<usize>();
             self.drop_positions(self.first..delivered.min(self.first + most as i64), cx)?;
         }
-        self.truncates_at = (delivered > self.first).then_some(cx.now_micros + TRUNCATION_PAUSE_MICROS);
+        self.truncates_at =
+            (delivered > self.first).then_some(cx.now_micros + TRUNCATION_PAUSE_MICROS);
         if self.mode == SinkMode::Appends {
             for chunk in &changes {
                 self.append_new_rows(chunk, cx)?;
@@ -332,7 +396,8 @@ impl Operator for SinkLogWriter {
         self.handover.arrivals().truncate(self.next);
         let first_epoch = *self.first_epoch.get_or_insert(barrier.epoch.0 as i64);
         if before != (self.next, self.first, Some(first_epoch)) {
-            let row = [self.next, self.first, first_epoch].map(|n| Arc::new(Int64Array::from(vec![n])) as ArrayRef);
+            let row = [self.next, self.first, first_epoch]
+                .map(|n| Arc::new(Int64Array::from(vec![n])) as ArrayRef);
             cx.writes.extend(self.progress.write(row.into(), &[false])?);
         }
         self.note_event_times(cx)

@@ -37,7 +37,8 @@ pub(crate) fn decode(
             return Err(Error::unsupported(format!("an array of {count} dimensions is not supported in parameter ${}", at + 1))
                 .with_hint("The number of dimensions is part of an array's type: cast the parameter, as in $1::text[][]."));
         }
-        sent.to_mut()[at] = (dimensions(wanted)..count).fold(wanted.clone(), |element, _| DataType::new_list(element, true));
+        sent.to_mut()[at] = (dimensions(wanted)..count)
+            .fold(wanted.clone(), |element, _| DataType::new_list(element, true));
         if matches!(format, WireFormat::Text) {
             oids.to_mut()[at] = sql_types::oid(&sent[at]);
         }
@@ -62,10 +63,17 @@ fn dimensions(of: &DataType) -> usize {
 
 fn sent_dimensions(value: &[u8], format: WireFormat, oid: u32) -> usize {
     match format {
-        WireFormat::Text => value.iter().filter(|byte| !byte.is_ascii_whitespace()).take_while(|byte| **byte == b'{').count(),
+        WireFormat::Text => value
+            .iter()
+            .filter(|byte| !byte.is_ascii_whitespace())
+            .take_while(|byte| **byte == b'{')
+            .count(),
         WireFormat::Binary => {
             let is_array = sql_types::from_oid(oid).is_some_and(|of| dimensions(&of) > 0);
-            value.first_chunk().filter(|_| is_array).map_or(0, |count| u32::from_be_bytes(*count) as usize)
+            value
+                .first_chunk()
+                .filter(|_| is_array)
+                .map_or(0, |count| u32::from_be_bytes(*count) as usize)
         }
     }
 }
@@ -73,5 +81,10 @@ fn sent_dimensions(value: &[u8], format: WireFormat, oid: u32) -> usize {
 /// The one array of `outer`, without its first dimension.
 fn flattened(outer: &ListArray) -> Result<ArrayRef> {
     let (field, _, elements, _) = outer.values().as_list::<i32>().clone().into_parts();
-    Ok(Arc::new(ListArray::try_new(field, OffsetBuffer::from_lengths([elements.len()]), elements, None)?))
+    Ok(Arc::new(ListArray::try_new(
+        field,
+        OffsetBuffer::from_lengths([elements.len()]),
+        elements,
+        None,
+    )?))
 }

@@ -14,7 +14,10 @@ use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_session::scram::ScramExchange;
 use eddyline_session::tls::TlsIdentity;
-use eddyline_session::{CancelKey, ClientProtocol, CommandTag, CopyIn, SessionOptions, StatementOutcome, TransactionStatus};
+use eddyline_session::{
+    CancelKey, ClientProtocol, CommandTag, CopyIn, SessionOptions, StatementOutcome,
+    TransactionStatus,
+};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
@@ -43,11 +46,19 @@ const DISCARD_DELAY_PER_MIB: Duration = Duration::from_millis(4);
 const MIN_PAUSE: Duration = Duration::from_millis(4);
 
 /// Serves one connection to its end.
-pub(crate) async fn serve<E: SessionFactory>(stream: TcpStream, peer: SocketAddr, engine: E, shutdown: watch::Receiver<bool>) {
+pub(crate) async fn serve<E: SessionFactory>(
+    stream: TcpStream,
+    peer: SocketAddr,
+    engine: E,
+    shutdown: watch::Receiver<bool>,
+) {
     // Without it a reply may wait for the acknowledgement of the one before.
     let _ = stream.set_nodelay(true);
     // Detects dead hosts, whose sessions would otherwise keep their locks.
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_RETRIES);
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE_IDLE)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_RETRIES);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
     let mut wire = WireStream::new(stream, shutdown);
     if let Err(Disconnect::Fatal(error)) = run(&mut wire, peer, engine).await {
@@ -59,11 +70,22 @@ pub(crate) async fn serve<E: SessionFactory>(stream: TcpStream, peer: SocketAddr
 /// Rejects a connection over the limit without reading its start-up packet.
 pub(crate) async fn refuse(mut stream: TcpStream) {
     let mut replies = ReplyBuffer::default();
-    replies.error("FATAL", &Error::new(ErrorKind::Unavailable, SqlState::TOO_MANY_CONNECTIONS, "sorry, too many clients already"));
+    replies.error(
+        "FATAL",
+        &Error::new(
+            ErrorKind::Unavailable,
+            SqlState::TOO_MANY_CONNECTIONS,
+            "sorry, too many clients already",
+        ),
+    );
     let _ = clock::timeout(Duration::from_secs(5), stream.write_all(replies.bytes())).await;
 }
 
-async fn run<E: SessionFactory>(wire: &mut WireStream, peer: SocketAddr, engine: E) -> Result<(), Disconnect> {
+async fn run<E: SessionFactory>(
+    wire: &mut WireStream,
+    peer: SocketAddr,
+    engine: E,
+) -> Result<(), Disconnect> {
     let startup = clock::timeout(STARTUP_TIMEOUT, start(wire, peer, &engine)).await;
     let (startup, identity) = startup.unwrap_or_else(|| Err(authentication_timeout()))?;
     let (minor, parameters) = match startup {
@@ -75,16 +97,23 @@ async fn run<E: SessionFactory>(wire: &mut WireStream, peer: SocketAddr, engine:
         }
         StartupPacket::Encryption { .. } => return Ok(()),
     };
-    let unknown: Vec<String> = parameters.iter().filter(|(name, _)| name.starts_with("_pq_.")).map(|(name, _)| name.clone()).collect();
+    let unknown: Vec<String> = parameters
+        .iter()
+        .filter(|(name, _)| name.starts_with("_pq_."))
+        .map(|(name, _)| name.clone())
+        .collect();
     if minor > 0 || !unknown.is_empty() {
         wire.replies.negotiate_version(&unknown);
     }
     let options = options(peer, parameters);
     if let Some(exchange) = engine.challenge(&options.user).map_err(Disconnect::Fatal)? {
-        let _turn = clock::timeout(STARTUP_TIMEOUT, engine.login_permit(peer.ip())).await.ok_or_else(authentication_timeout)?;
+        let _turn = clock::timeout(STARTUP_TIMEOUT, engine.login_permit(peer.ip()))
+            .await
+            .ok_or_else(authentication_timeout)?;
         let exchange = exchange.over(identity.and_then(|identity| identity.end_point.clone()));
-        let proved =
-            clock::timeout(STARTUP_TIMEOUT, authenticate_scram(wire, exchange)).await.unwrap_or_else(|| Err(authentication_timeout()))?;
+        let proved = clock::timeout(STARTUP_TIMEOUT, authenticate_scram(wire, exchange))
+            .await
+            .unwrap_or_else(|| Err(authentication_timeout()))?;
         if !proved {
             return Err(Disconnect::Fatal(engine.refuse_login(&options.user, peer.ip()).await));
         }
@@ -113,10 +142,14 @@ fn authentication_timeout() -> Disconnect {
 }
 
 /// Runs the SCRAM exchange; returns whether the password is correct.
-async fn authenticate_scram(wire: &mut WireStream, mut exchange: ScramExchange) -> Result<bool, Disconnect> {
+async fn authenticate_scram(
+    wire: &mut WireStream,
+    mut exchange: ScramExchange,
+) -> Result<bool, Disconnect> {
     let names: String = exchange.mechanisms().iter().map(|name| format!("{name}\0")).collect();
     wire.replies.sasl(10, &format!("{names}\0"));
-    let (mechanism, first) = message::sasl_initial_response(read_sasl_response(wire).await?).map_err(Disconnect::Fatal)?;
+    let (mechanism, first) = message::sasl_initial_response(read_sasl_response(wire).await?)
+        .map_err(Disconnect::Fatal)?;
     exchange.choose(&mechanism).map_err(Disconnect::Fatal)?;
     wire.replies.sasl(11, &exchange.first(&first).map_err(Disconnect::Fatal)?);
     let last = read_sasl_response(wire).await?;
@@ -154,22 +187,27 @@ async fn start<E: SessionFactory>(
     }
     loop {
         match wire.startup().await? {
-            StartupPacket::Encryption { tls } => match engine.tls().filter(|_| tls && identity.is_none()) {
-                Some(tls) => {
-                    let current = tls.identity();
-                    wire.replies.accept_encryption();
-                    wire.flush().await?;
-                    wire.secure(current.config.clone()).await?;
-                    identity = Some(current);
+            StartupPacket::Encryption { tls } => {
+                match engine.tls().filter(|_| tls && identity.is_none()) {
+                    Some(tls) => {
+                        let current = tls.identity();
+                        wire.replies.accept_encryption();
+                        wire.flush().await?;
+                        wire.secure(current.config.clone()).await?;
+                        identity = Some(current);
+                    }
+                    None => {
+                        wire.replies.refuse_encryption();
+                        wire.flush().await?;
+                    }
                 }
-                None => {
-                    wire.replies.refuse_encryption();
-                    wire.flush().await?;
-                }
-            },
-            StartupPacket::Session { .. } if identity.is_none() && engine.tls().is_some_and(|tls| tls.is_required()) => {
+            }
+            StartupPacket::Session { .. }
+                if identity.is_none() && engine.tls().is_some_and(|tls| tls.is_required()) =>
+            {
                 let error =
-                    Error::user(SqlState("28000"), "the server accepts encrypted connections only").with_hint("Use sslmode=require.");
+                    Error::user(SqlState("28000"), "the server accepts encrypted connections only")
+                        .with_hint("Use sslmode=require.");
                 return Err(Disconnect::Fatal(error));
             }
             other => return Ok((other, identity)),
@@ -284,7 +322,9 @@ impl<C: WireSession> WireConnection<'_, C> {
                 self.finish().await?;
             }
             // Remaining data of a failed COPY, possibly gigabytes.
-            FrontendMessage::CopyData(bytes) => self.pause += DISCARD_DELAY_PER_MIB.mul_f64(bytes.len() as f64 / f64::from(1 << 20)),
+            FrontendMessage::CopyData(bytes) => {
+                self.pause += DISCARD_DELAY_PER_MIB.mul_f64(bytes.len() as f64 / f64::from(1 << 20))
+            }
             _ if self.skipping => {}
             FrontendMessage::Flush => self.wire.flush().await?,
             FrontendMessage::CopyDone | FrontendMessage::CopyFail(_) => {}
@@ -292,7 +332,9 @@ impl<C: WireSession> WireConnection<'_, C> {
                 self.fail(&Error::unsupported("fastpath function calls are not supported"));
                 self.finish().await?;
             }
-            FrontendMessage::Terminate | FrontendMessage::SaslResponse(_) | FrontendMessage::Unsupported(_) => {
+            FrontendMessage::Terminate
+            | FrontendMessage::SaslResponse(_)
+            | FrontendMessage::Unsupported(_) => {
                 return Err(Disconnect::Fatal(message::violation("unexpected message")));
             }
             FrontendMessage::Parse { name, sql, types } => {
@@ -342,9 +384,14 @@ impl<C: WireSession> WireConnection<'_, C> {
     }
 
     /// Reports a panic during result encoding as a statement error.
-    async fn panicked(&mut self, panic: Box<dyn Any + Send>, is_query: bool) -> Result<(), Disconnect> {
+    async fn panicked(
+        &mut self,
+        panic: Box<dyn Any + Send>,
+        is_query: bool,
+    ) -> Result<(), Disconnect> {
         self.wire.replies.drop_partial();
-        let error = Error::from_panic(panic).with_hint("This is a bug. Please report it with the statement and the server's log.");
+        let error = Error::from_panic(panic)
+            .with_hint("This is a bug. Please report it with the statement and the server's log.");
         if is_query {
             self.fail(&error);
             return self.finish().await;
@@ -427,7 +474,10 @@ impl<C: WireSession> WireConnection<'_, C> {
         Ok(())
     }
 
-    async fn simple_statement(&mut self, statement: &C::Statement) -> Result<Result<()>, Disconnect> {
+    async fn simple_statement(
+        &mut self,
+        statement: &C::Statement,
+    ) -> Result<Result<()>, Disconnect> {
         if let Err(e) = self.share_portal(statement).await? {
             return Ok(Err(e));
         }
@@ -443,7 +493,10 @@ impl<C: WireSession> WireConnection<'_, C> {
     }
 
     /// Answers one statement of the simple protocol.
-    async fn send_outcome(&mut self, outcome: Result<StatementOutcome>) -> Result<Result<()>, Disconnect> {
+    async fn send_outcome(
+        &mut self,
+        outcome: Result<StatementOutcome>,
+    ) -> Result<Result<()>, Disconnect> {
         let outcome = match outcome {
             Ok(outcome) => outcome,
             Err(e) => return Ok(Err(e)),
@@ -464,15 +517,22 @@ impl<C: WireSession> WireConnection<'_, C> {
     }
 
     /// Sends a statement's notices and runs a COPY. Returns any other outcome to the caller.
-    pub async fn handle_notices_and_copy(&mut self, outcome: StatementOutcome) -> Result<Result<Option<StatementOutcome>>, Disconnect> {
+    pub async fn handle_notices_and_copy(
+        &mut self,
+        outcome: StatementOutcome,
+    ) -> Result<Result<Option<StatementOutcome>>, Disconnect> {
         self.wire.replies.text_settings = self.client.presentation();
         outcome.notices.iter().for_each(|n| self.wire.replies.notice(n));
         let copied = if let Some(copy) = &outcome.copy_in {
-            Box::pin(self.copy_in(copy)).await?.map(|rows| CommandTag::Affected("COPY", rows).text(rows))
+            Box::pin(self.copy_in(copy))
+                .await?
+                .map(|rows| CommandTag::Affected("COPY", rows).text(rows))
         } else if let Some(options) = &outcome.copy_out {
             let mut rows = PortalRows::new(outcome.rows);
             match &outcome.schema {
-                Some(schema) => Box::pin(self.wire.copy_out(options, schema, &mut rows)).await?.map(|()| outcome.tag.text(rows.sent)),
+                Some(schema) => Box::pin(self.wire.copy_out(options, schema, &mut rows))
+                    .await?
+                    .map(|()| outcome.tag.text(rows.sent)),
                 None => Err(Error::internal("COPY TO without columns")),
             }
         } else {
@@ -488,13 +548,17 @@ impl<C: WireSession> WireConnection<'_, C> {
     /// Takes the rows of a COPY FROM STDIN and writes them as one change.
     async fn copy_in(&mut self, copy: &CopyIn) -> Result<Result<u64>, Disconnect> {
         let columns = match self.client.copy_columns(copy) {
-            Ok(columns) => columns.into_iter().map(|(name, data_type)| (name, self.client.client_type(&data_type))).collect::<Vec<_>>(),
+            Ok(columns) => columns
+                .into_iter()
+                .map(|(name, data_type)| (name, self.client.client_type(&data_type)))
+                .collect::<Vec<_>>(),
             Err(e) => return Ok(Err(e)),
         };
         self.wire.replies.copy_response(b'G', columns.len(), copy.options.binary);
         let decoder = CopyDecoder::new(&copy.options, self.wire.replies.text_settings, &columns);
         let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
-        let receiving = copy_in::receive(self.wire, decoder, self.client.account().charge(), sender);
+        let receiving =
+            copy_in::receive(self.wire, decoder, self.client.account().charge(), sender);
         let rows = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
         tokio::select! {
             biased;
@@ -508,7 +572,8 @@ impl<C: WireSession> WireConnection<'_, C> {
         for name in self.client.take_deallocated() {
             self.extended.close_statement(&name);
         }
-        if matches!(tag, CommandTag::Plain(command) if command == "COMMIT" || command == "ROLLBACK") {
+        if matches!(tag, CommandTag::Plain(command) if command == "COMMIT" || command == "ROLLBACK")
+        {
             self.extended.end_of_pipeline(self.client.transaction_status());
         }
         match tag {
@@ -525,7 +590,8 @@ mod tests {
     #[test]
     fn options_of_the_command_line() {
         let settings = command_line_settings(r"-c a=1 -cB-c=x\ y  --d=2 -e f");
-        let expected = [("a", "1"), ("b_c", "x y"), ("d", "2")].map(|(n, v)| (n.to_owned(), v.to_owned()));
+        let expected =
+            [("a", "1"), ("b_c", "x y"), ("d", "2")].map(|(n, v)| (n.to_owned(), v.to_owned()));
         assert_eq!(settings, expected);
     }
 }

@@ -38,18 +38,36 @@ pub(crate) fn read(
     position: &mut TextPosition,
     is_last: bool,
 ) -> Result<(RecordBatch, usize)> {
-    let schema = Arc::new(Schema::new(columns.iter().map(|(n, t)| Field::new(n, t.clone(), true)).collect::<Vec<_>>()));
+    let schema = Arc::new(Schema::new(
+        columns.iter().map(|(n, t)| Field::new(n, t.clone(), true)).collect::<Vec<_>>(),
+    ));
     if position.has_ended {
         return Ok((RecordBatch::new_empty(schema), data.len()));
     }
-    let is_newline = |byte: &u8| data.contains(byte) && (*byte == b'\n' || is_last || data.len() > MAX_FIRST_LINE_BYTES);
+    let is_newline = |byte: &u8| {
+        data.contains(byte) && (*byte == b'\n' || is_last || data.len() > MAX_FIRST_LINE_BYTES)
+    };
     position.newline = position.newline.or_else(|| b"\n\r".iter().copied().find(is_newline));
     let newline = position.newline.unwrap_or(b'\n');
-    let data = if is_last { data } else { &data[..memchr::memrchr(newline, data).map_or(0, |at| at + 1)] };
+    let data =
+        if is_last { data } else { &data[..memchr::memrchr(newline, data).map_or(0, |at| at + 1)] };
     let text = encoding.decode(data)?;
     let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();
-    let forced = format.force_null.among(&names)?.into_iter().zip(format.force_not_null.among(&names)?).collect();
-    let mut records = CopyRecordReader { format, forced, newline, rest: &text, is_last, position, fields: Vec::new() };
+    let forced = format
+        .force_null
+        .among(&names)?
+        .into_iter()
+        .zip(format.force_not_null.among(&names)?)
+        .collect();
+    let mut records = CopyRecordReader {
+        format,
+        forced,
+        newline,
+        rest: &text,
+        is_last,
+        position,
+        fields: Vec::new(),
+    };
     if format.header && records.position.lines == 0 {
         let is_complete = records.next_record()? || is_last;
         if is_complete && format.header_match {
@@ -68,7 +86,11 @@ pub(crate) fn read(
 /// HEADER MATCH.
 fn check_header(names: &[Option<Cow<'_, str>>], columns: &[(String, DataType)]) -> Result<()> {
     if names.len() != columns.len() {
-        return Err(bad_copy_format(format!("wrong number of fields in header line: got {}, expected {}", names.len(), columns.len())));
+        return Err(bad_copy_format(format!(
+            "wrong number of fields in header line: got {}, expected {}",
+            names.len(),
+            columns.len()
+        )));
     }
     for (number, (name, (expected, _))) in names.iter().zip(columns).enumerate() {
         let got = name.as_deref().map_or("null value".to_owned(), |n| format!("\"{n}\""));
@@ -94,17 +116,24 @@ impl<'a> CopyRecordBlock<'a> {
         CopyRecordBlock { fields: vec![Vec::new(); columns], lines: Vec::new() }
     }
 
-    fn push(&mut self, fields: &mut Vec<Option<Cow<'a, str>>>, columns: &[(String, DataType)], line: usize) -> Result<()> {
+    fn push(
+        &mut self,
+        fields: &mut Vec<Option<Cow<'a, str>>>,
+        columns: &[(String, DataType)],
+        line: usize,
+    ) -> Result<()> {
         // A table without columns is sent as empty lines.
         if columns.is_empty() && fields.len() == 1 {
             self.lines.push(line);
             return Ok(());
         }
         if fields.len() > columns.len() {
-            return Err(bad_copy_format("extra data after last expected column").with_detail(format!("COPY, line {line}")));
+            return Err(bad_copy_format("extra data after last expected column")
+                .with_detail(format!("COPY, line {line}")));
         }
         if let Some((name, _)) = columns.get(fields.len()) {
-            return Err(bad_copy_format(format!("missing data for column \"{name}\"")).with_detail(format!("COPY, line {line}")));
+            return Err(bad_copy_format(format!("missing data for column \"{name}\""))
+                .with_detail(format!("COPY, line {line}")));
         }
         self.fields.iter_mut().zip(fields.drain(..)).for_each(|(column, field)| column.push(field));
         self.lines.push(line);
@@ -117,8 +146,13 @@ impl<'a> CopyRecordBlock<'a> {
             let texts: Vec<Option<&str>> = fields.iter().map(Option::as_deref).collect();
             arrays.push(parse_column(data_type, &texts).map_err(|e| {
                 // Find the offending record only after a failure.
-                let wrong = texts.iter().position(|t| parse_column(data_type, &[*t]).is_err()).unwrap_or(0);
-                e.with_detail(format!("COPY, line {}, column {name}: \"{}\"", self.lines[wrong], texts[wrong].unwrap_or_default()))
+                let wrong =
+                    texts.iter().position(|t| parse_column(data_type, &[*t]).is_err()).unwrap_or(0);
+                e.with_detail(format!(
+                    "COPY, line {}, column {name}: \"{}\"",
+                    self.lines[wrong],
+                    texts[wrong].unwrap_or_default()
+                ))
             })?);
         }
         let options = RecordBatchOptions::new().with_row_count(Some(self.lines.len()));
@@ -144,7 +178,11 @@ impl<'a> CopyRecordReader<'a, '_> {
     /// Returns `false` if no complete record is left.
     fn next_record(&mut self) -> Result<bool> {
         self.fields.clear();
-        if self.rest.strip_prefix("\\.").is_some_and(|rest| rest.is_empty() || rest.starts_with(['\n', '\r'])) {
+        if self
+            .rest
+            .strip_prefix("\\.")
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(['\n', '\r']))
+        {
             self.rest = "";
             self.position.has_ended = true;
         }
@@ -172,11 +210,13 @@ impl<'a> CopyRecordReader<'a, '_> {
         let end = memchr::memchr(self.newline, self.rest.as_bytes()).unwrap_or(self.rest.len());
         let mut line = self.rest[..end].strip_suffix('\r').unwrap_or(&self.rest[..end]);
         loop {
-            let mut length = memchr::memchr2(delimiter, special, line.as_bytes()).unwrap_or(line.len());
+            let mut length =
+                memchr::memchr2(delimiter, special, line.as_bytes()).unwrap_or(line.len());
             let mut text = &line[..length];
             let is_special = line.as_bytes().get(length) == Some(&special);
             if is_special && format.csv && length == 0 {
-                length = 2 + memchr::memchr2(special, ascii(format.escape)?, &line.as_bytes()[1..])?;
+                length =
+                    2 + memchr::memchr2(special, ascii(format.escape)?, &line.as_bytes()[1..])?;
                 text = line[1..length].strip_suffix(format.quote)?;
             } else if is_special && !format.csv && line.starts_with("\\N") && format.null == "\\N" {
                 length = 2;
@@ -194,8 +234,13 @@ impl<'a> CopyRecordReader<'a, '_> {
     fn text_record(&mut self) -> Result<bool> {
         let rest = self.rest;
         // A line end after a backslash is data.
-        let is_end = |at: &usize| rest[..*at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 0;
-        let Some(end) = memchr::memchr_iter(self.newline, rest.as_bytes()).find(is_end).or(self.is_last.then_some(rest.len())) else {
+        let is_end = |at: &usize| {
+            rest[..*at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 0
+        };
+        let Some(end) = memchr::memchr_iter(self.newline, rest.as_bytes())
+            .find(is_end)
+            .or(self.is_last.then_some(rest.len()))
+        else {
             return Ok(false);
         };
         self.advance(end, 1);
@@ -238,12 +283,18 @@ impl<'a> CopyRecordReader<'a, '_> {
                 Some(b'r') => out.push(b'\r'),
                 Some(b't') => out.push(b'\t'),
                 Some(b'v') => out.push(11),
-                Some(b'x') if bytes.peek().is_some_and(u8::is_ascii_hexdigit) => out.push(number(&mut bytes, 16, 2, 0)),
-                Some(digit @ b'0'..=b'7') => out.push(number(&mut bytes, 8, 2, u32::from(digit - b'0'))),
+                Some(b'x') if bytes.peek().is_some_and(u8::is_ascii_hexdigit) => {
+                    out.push(number(&mut bytes, 16, 2, 0))
+                }
+                Some(digit @ b'0'..=b'7') => {
+                    out.push(number(&mut bytes, 8, 2, u32::from(digit - b'0')))
+                }
                 Some(other) => out.push(other),
             }
         }
-        let text = String::from_utf8(out).map_err(|_| Error::user(SqlState("22021"), "invalid byte sequence for encoding \"UTF8\""))?;
+        let text = String::from_utf8(out).map_err(|_| {
+            Error::user(SqlState("22021"), "invalid byte sequence for encoding \"UTF8\"")
+        })?;
         Ok(Some(Cow::Owned(text)))
     }
 
@@ -256,7 +307,9 @@ impl<'a> CopyRecordReader<'a, '_> {
         while let Some((at, c)) = chars.next() {
             if in_quotes {
                 let next = chars.peek().map(|(_, c)| *c);
-                if c == format.escape && next.is_some_and(|n| n == format.quote || n == format.escape) {
+                if c == format.escape
+                    && next.is_some_and(|n| n == format.quote || n == format.escape)
+                {
                     current.extend(next);
                     chars.next();
                 } else if c == format.quote {
@@ -269,7 +322,12 @@ impl<'a> CopyRecordReader<'a, '_> {
                 in_quotes = true;
                 quoted = true;
             } else if c == format.delimiter {
-                self.fields.push(self.unless_null(std::mem::take(&mut current).into(), std::mem::take(&mut quoted)));
+                self.fields.push(
+                    self.unless_null(
+                        std::mem::take(&mut current).into(),
+                        std::mem::take(&mut quoted),
+                    ),
+                );
             } else if c == char::from(self.newline) {
                 end = at;
                 break;
@@ -278,7 +336,8 @@ impl<'a> CopyRecordReader<'a, '_> {
             }
         }
         if in_quotes {
-            let error = bad_copy_format("unterminated CSV quoted field").with_detail(format!("COPY, line {}", self.position.lines + lines));
+            let error = bad_copy_format("unterminated CSV quoted field")
+                .with_detail(format!("COPY, line {}", self.position.lines + lines));
             return if self.is_last { Err(error) } else { Ok(false) };
         }
         self.fields.push(self.unless_null(current.into(), quoted));
@@ -291,14 +350,20 @@ impl<'a> CopyRecordReader<'a, '_> {
         if text != self.format.null {
             return Some(text);
         }
-        let (force_null, force_not_null) = self.forced.get(self.fields.len()).copied().unwrap_or_default();
+        let (force_null, force_not_null) =
+            self.forced.get(self.fields.len()).copied().unwrap_or_default();
         let may_be_null = if is_quoted { force_null } else { !force_not_null };
         (!may_be_null).then_some(text)
     }
 }
 
 /// Parses up to `digits` more digits of a numeric escape.
-fn number(bytes: &mut std::iter::Peekable<std::str::Bytes<'_>>, base: u32, digits: usize, first: u32) -> u8 {
+fn number(
+    bytes: &mut std::iter::Peekable<std::str::Bytes<'_>>,
+    base: u32,
+    digits: usize,
+    first: u32,
+) -> u8 {
     let mut value = first;
     for _ in 0..digits {
         let Some(digit) = bytes.peek().and_then(|b| (*b as char).to_digit(base)) else { break };
@@ -334,7 +399,13 @@ impl<'a> CopyLineWriter<'a> {
     }
 
     /// One row; `arrays` and `columns` belong together.
-    pub fn row(&mut self, arrays: &[ArrayRef], columns: &[TextColumn<'_>], row: usize, out: &mut Vec<u8>) {
+    pub fn row(
+        &mut self,
+        arrays: &[ArrayRef],
+        columns: &[TextColumn<'_>],
+        row: usize,
+        out: &mut Vec<u8>,
+    ) {
         watchdog::safepoint();
         for (i, (array, column)) in arrays.iter().zip(columns).enumerate() {
             self.separator(i, out);
@@ -379,7 +450,8 @@ impl<'a> CopyLineWriter<'a> {
             }
             return;
         }
-        let special = |c: char| c == format.delimiter || c == format.quote || c == '\n' || c == '\r';
+        let special =
+            |c: char| c == format.delimiter || c == format.quote || c == '\n' || c == '\r';
         if !is_quoted && *text != *format.null && !text.contains(special) && text != "\\." {
             out.extend_from_slice(text.as_bytes());
             return;
@@ -419,36 +491,57 @@ mod tests {
 
     fn rows(format: &CopyOptions, data: &str) -> Vec<(Option<i32>, Option<String>)> {
         let batch = read_all(format, &columns(), data.as_bytes()).unwrap_or_else(|e| panic!("{e}"));
-        let (a, b) = (batch.column(0).as_primitive::<arrow::datatypes::Int32Type>(), batch.column(1).as_string::<i32>());
-        (0..batch.num_rows()).map(|r| (a.is_valid(r).then(|| a.value(r)), b.is_valid(r).then(|| b.value(r).to_owned()))).collect()
+        let (a, b) = (
+            batch.column(0).as_primitive::<arrow::datatypes::Int32Type>(),
+            batch.column(1).as_string::<i32>(),
+        );
+        (0..batch.num_rows())
+            .map(|r| {
+                (a.is_valid(r).then(|| a.value(r)), b.is_valid(r).then(|| b.value(r).to_owned()))
+            })
+            .collect()
     }
 
     #[test]
     fn text_lines_are_read() {
         let data = "1\tx\\ty\\\\\\x41\\101\r\n\\N\t\\N\n3\t\n\\.\nignored";
-        let expected = vec![(Some(1), Some("x\ty\\AA".into())), (None, None), (Some(3), Some(String::new()))];
+        let expected =
+            vec![(Some(1), Some("x\ty\\AA".into())), (None, None), (Some(3), Some(String::new()))];
         assert_eq!(rows(&text(), data), expected);
     }
 
     #[test]
     fn csv_lines_are_read() {
         let data = "1,\"a \"\"b\"\"\nc\"\r\n,\n3,\"\"\n4,é";
-        let expected =
-            vec![(Some(1), Some("a \"b\"\nc".into())), (None, None), (Some(3), Some(String::new())), (Some(4), Some("é".into()))];
+        let expected = vec![
+            (Some(1), Some("a \"b\"\nc".into())),
+            (None, None),
+            (Some(3), Some(String::new())),
+            (Some(4), Some("é".into())),
+        ];
         assert_eq!(rows(&csv(), data), expected);
         let header = CopyOptions { header: true, delimiter: ';', ..csv() };
         assert_eq!(rows(&header, "a;b\n7;x"), [(Some(7), Some("x".into()))]);
         let matched = CopyOptions { header_match: true, ..header };
         assert_eq!(rows(&matched, "a;b\n7;x"), [(Some(7), Some("x".into()))]);
         for wrong in ["b;a\n7;x", "a\n7;x", ""] {
-            assert_eq!(read_all(&matched, &columns(), wrong.as_bytes()).unwrap_err().sqlstate(), SqlState::BAD_COPY_FORMAT, "{wrong}");
+            assert_eq!(
+                read_all(&matched, &columns(), wrong.as_bytes()).unwrap_err().sqlstate(),
+                SqlState::BAD_COPY_FORMAT,
+                "{wrong}"
+            );
         }
     }
 
     #[test]
     fn what_cannot_be_read_names_its_line() {
         for (format, data, message, detail) in [
-            (text(), "1\ta\nx\tb\n", "invalid input syntax for type integer: \"x\"", "COPY, line 2, column a: \"x\""),
+            (
+                text(),
+                "1\ta\nx\tb\n",
+                "invalid input syntax for type integer: \"x\"",
+                "COPY, line 2, column a: \"x\"",
+            ),
             (text(), "1\n", "missing data for column \"b\"", "COPY, line 1"),
             (text(), "1\t2\t3\n", "extra data after last expected column", "COPY, line 1"),
             (csv(), "1,\"a\nb\"\n2,\"c", "unterminated CSV quoted field", "COPY, line 3"),
@@ -467,16 +560,30 @@ mod tests {
             let letters = ['a', '"', ',', '\\', '\n', '\r', '\t', '.', 'N', 'é', ' '];
             let values: Vec<Option<String>> = (0..rng.random_range(0..6))
                 .map(|_| {
-                    rng.random_bool(0.8).then(|| (0..rng.random_range(0..5)).map(|_| letters[rng.random_range(0..letters.len())]).collect())
+                    rng.random_bool(0.8).then(|| {
+                        (0..rng.random_range(0..5))
+                            .map(|_| letters[rng.random_range(0..letters.len())])
+                            .collect()
+                    })
                 })
                 .collect();
             let numbers = parse_column(&DataType::Int32, &vec![Some("1"); values.len()]).unwrap();
-            let texts = parse_column(&DataType::Utf8, &values.iter().map(Option::as_deref).collect::<Vec<_>>()).unwrap();
+            let texts = parse_column(
+                &DataType::Utf8,
+                &values.iter().map(Option::as_deref).collect::<Vec<_>>(),
+            )
+            .unwrap();
             let arrays = [numbers, texts];
-            let shown: Vec<TextColumn<'_>> = arrays.iter().map(|a| TextColumn::new(a.as_ref())).collect();
+            let shown: Vec<TextColumn<'_>> =
+                arrays.iter().map(|a| TextColumn::new(a.as_ref())).collect();
             let mut out = Vec::new();
-            let mut writer =
-                CopyLineWriter::new(&format, &Schema::new(["n", "t"].map(|name| Field::new(name, DataType::Null, true)).to_vec())).unwrap();
+            let mut writer = CopyLineWriter::new(
+                &format,
+                &Schema::new(
+                    ["n", "t"].map(|name| Field::new(name, DataType::Null, true)).to_vec(),
+                ),
+            )
+            .unwrap();
             (0..values.len()).for_each(|row| writer.row(&arrays, &shown, row, &mut out));
             let out = String::from_utf8(out).unwrap();
             let back: Vec<Option<String>> = rows(&format, &out).into_iter().map(|r| r.1).collect();

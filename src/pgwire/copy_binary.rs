@@ -3,7 +3,8 @@
 use crate::encode::{ColumnEncoder, TextSettings, WireFormat};
 use crate::parameters::{BinaryDecodeError, binary, convert};
 use arrow::array::{
-    Array, ArrayRef, Float64Array, Int32Array, Int64Array, RecordBatch, RecordBatchOptions, StringArray, new_empty_array, new_null_array,
+    Array, ArrayRef, Float64Array, Int32Array, Int64Array, RecordBatch, RecordBatchOptions,
+    StringArray, new_empty_array, new_null_array,
 };
 use arrow::compute::concat;
 use arrow::datatypes::{DataType, Field, Schema};
@@ -23,7 +24,11 @@ pub(crate) fn write_header(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0; 8]);
 }
 
-pub(crate) fn write_row(columns: &[ColumnEncoder<'_>], row: usize, out: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn write_row(
+    columns: &[ColumnEncoder<'_>],
+    row: usize,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     out.extend_from_slice(&(columns.len() as i16).to_be_bytes());
     columns.iter().try_for_each(|c| c.write(row, out))
 }
@@ -34,7 +39,10 @@ pub(crate) fn write_trailer(out: &mut Vec<u8>) {
 
 /// Columns as they are sent.
 pub(crate) fn columns(arrays: &[ArrayRef], text_settings: TextSettings) -> Vec<ColumnEncoder<'_>> {
-    arrays.iter().map(|a| ColumnEncoder::new(a.as_ref(), WireFormat::Binary, text_settings)).collect()
+    arrays
+        .iter()
+        .map(|a| ColumnEncoder::new(a.as_ref(), WireFormat::Binary, text_settings))
+        .collect()
 }
 
 /// How far binary data has been read.
@@ -65,7 +73,11 @@ fn fixed<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], Interruption> {
 
 impl BinaryPosition {
     /// Reads the header, a row or the trailer, and returns what follows it.
-    fn next<'a>(&mut self, mut rest: &'a [u8], columns: &mut [Vec<Option<&'a [u8]>>]) -> Result<&'a [u8], Interruption> {
+    fn next<'a>(
+        &mut self,
+        mut rest: &'a [u8],
+        columns: &mut [Vec<Option<&'a [u8]>>],
+    ) -> Result<&'a [u8], Interruption> {
         if self.has_ended {
             return Err(invalid("received copy data after EOF marker"));
         }
@@ -75,7 +87,10 @@ impl BinaryPosition {
                 return Err(invalid("unrecognized critical flags in COPY file header"));
             }
             let extension = usize::try_from(i32::from_be_bytes(fixed(&mut rest)?));
-            take(&mut rest, extension.map_err(|_| invalid("invalid COPY file header (missing length)"))?)?;
+            take(
+                &mut rest,
+                extension.map_err(|_| invalid("invalid COPY file header (missing length)"))?,
+            )?;
             self.has_header = true;
             return Ok(rest);
         }
@@ -85,13 +100,19 @@ impl BinaryPosition {
             return Ok(rest);
         }
         if count as usize != columns.len() {
-            let error = bad_copy_format(format!("row field count is {count}, expected {}", columns.len()));
-            return Err(Interruption::Invalid(error.with_detail(format!("COPY, line {}", self.rows + 1))));
+            let error =
+                bad_copy_format(format!("row field count is {count}, expected {}", columns.len()));
+            return Err(Interruption::Invalid(
+                error.with_detail(format!("COPY, line {}", self.rows + 1)),
+            ));
         }
         for column in columns {
             column.push(match i32::from_be_bytes(fixed(&mut rest)?) {
                 -1 => None,
-                length => Some(take(&mut rest, usize::try_from(length).map_err(|_| invalid("invalid field size"))?)?),
+                length => Some(take(
+                    &mut rest,
+                    usize::try_from(length).map_err(|_| invalid("invalid field size"))?,
+                )?),
             });
         }
         self.rows += 1;
@@ -107,7 +128,10 @@ pub(crate) fn read(
     position: &mut BinaryPosition,
     is_last: bool,
 ) -> Result<(RecordBatch, usize)> {
-    if !position.has_header && !data.starts_with(SIGNATURE) && (is_last || data.len() >= SIGNATURE.len()) {
+    if !position.has_header
+        && !data.starts_with(SIGNATURE)
+        && (is_last || data.len() >= SIGNATURE.len())
+    {
         return Err(bad_copy_format("COPY file signature not recognized"));
     }
     let first_line = position.rows + 1;
@@ -118,18 +142,38 @@ pub(crate) fn read(
         rest = match position.next(rest, &mut fields) {
             Ok(rest) => rest,
             Err(Interruption::Invalid(error)) => return Err(error),
-            Err(Interruption::Incomplete) if is_last => return Err(bad_copy_format("unexpected EOF in COPY data")),
+            Err(Interruption::Incomplete) if is_last => {
+                return Err(bad_copy_format("unexpected EOF in COPY data"));
+            }
             Err(Interruption::Incomplete) => break,
         };
     }
     let rows = position.rows + 1 - first_line;
-    let arrays = sent.iter().zip(&fields).map(|((name, of), fields)| column(name, of, &fields[..rows], encoding, first_line));
-    let schema = Schema::new(sent.iter().map(|(name, of)| Field::new(name, of.clone(), true)).collect::<Vec<_>>());
+    let arrays = sent
+        .iter()
+        .zip(&fields)
+        .map(|((name, of), fields)| column(name, of, &fields[..rows], encoding, first_line));
+    let schema = Schema::new(
+        sent.iter().map(|(name, of)| Field::new(name, of.clone(), true)).collect::<Vec<_>>(),
+    );
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    Ok((RecordBatch::try_new_with_options(Arc::new(schema), arrays.collect::<Result<_>>()?, &options)?, data.len() - rest.len()))
+    Ok((
+        RecordBatch::try_new_with_options(
+            Arc::new(schema),
+            arrays.collect::<Result<_>>()?,
+            &options,
+        )?,
+        data.len() - rest.len(),
+    ))
 }
 
-fn column(name: &str, of: &DataType, fields: &[Option<&[u8]>], encoding: ClientEncoding, first_line: usize) -> Result<ArrayRef> {
+fn column(
+    name: &str,
+    of: &DataType,
+    fields: &[Option<&[u8]>],
+    encoding: ClientEncoding,
+    first_line: usize,
+) -> Result<ArrayRef> {
     if let Some(array) = simple_column(of, fields, encoding) {
         return Ok(array);
     }
@@ -138,30 +182,52 @@ fn column(name: &str, of: &DataType, fields: &[Option<&[u8]>], encoding: ClientE
         let Some(field) = field else { return Ok(new_null_array(of, 1)) };
         binary(field, oid, encoding).and_then(|array| Ok(convert(array, of)?)).map_err(|error| {
             let error = match error {
-                BinaryDecodeError::Format => Error::user(SqlState::INVALID_BINARY, "incorrect binary data format"),
+                BinaryDecodeError::Format => {
+                    Error::user(SqlState::INVALID_BINARY, "incorrect binary data format")
+                }
                 BinaryDecodeError::Value(error) => error,
             };
             error.with_detail(format!("COPY, line {line}, column {name}"))
         })
     };
     let values = fields.iter().zip(first_line..).map(value).collect::<Result<Vec<_>>>()?;
-    if values.is_empty() { Ok(new_empty_array(of)) } else { Ok(concat(&values.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>())?) }
+    if values.is_empty() {
+        Ok(new_empty_array(of))
+    } else {
+        Ok(concat(&values.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>())?)
+    }
 }
 
 /// The fast path for valid values of the most common types.
-fn simple_column(of: &DataType, fields: &[Option<&[u8]>], encoding: ClientEncoding) -> Option<ArrayRef> {
-    fn all<'a, T, A>(fields: &[Option<&'a [u8]>], read: impl Fn(&'a [u8]) -> Option<T>) -> Option<ArrayRef>
+fn simple_column(
+    of: &DataType,
+    fields: &[Option<&[u8]>],
+    encoding: ClientEncoding,
+) -> Option<ArrayRef> {
+    fn all<'a, T, A>(
+        fields: &[Option<&'a [u8]>],
+        read: impl Fn(&'a [u8]) -> Option<T>,
+    ) -> Option<ArrayRef>
     where
         A: Array + FromIterator<Option<T>> + 'static,
     {
-        let values: Option<Vec<_>> = fields.iter().map(|field| field.map_or(Some(None), |field| read(field).map(Some))).collect();
+        let values: Option<Vec<_>> = fields
+            .iter()
+            .map(|field| field.map_or(Some(None), |field| read(field).map(Some)))
+            .collect();
         Some(Arc::new(A::from_iter(values?)))
     }
     match of {
-        DataType::Int32 => all::<_, Int32Array>(fields, |field| field.try_into().ok().map(i32::from_be_bytes)),
-        DataType::Int64 => all::<_, Int64Array>(fields, |field| field.try_into().ok().map(i64::from_be_bytes)),
+        DataType::Int32 => {
+            all::<_, Int32Array>(fields, |field| field.try_into().ok().map(i32::from_be_bytes))
+        }
+        DataType::Int64 => {
+            all::<_, Int64Array>(fields, |field| field.try_into().ok().map(i64::from_be_bytes))
+        }
         DataType::Float64 => all::<_, Float64Array>(fields, |field| {
-            Some(eddyline_types::value_parse::canonical_float(f64::from_be_bytes(field.try_into().ok()?)))
+            Some(eddyline_types::value_parse::canonical_float(f64::from_be_bytes(
+                field.try_into().ok()?,
+            )))
         }),
         DataType::Utf8 => all::<_, StringArray>(fields, |field| encoding.decode(field).ok()),
         _ => None,
@@ -185,13 +251,26 @@ mod tests {
             ("uuid", vec![Some("a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"), None, None]),
             ("int4[]", vec![Some("{1,NULL}"), Some("{}"), None]),
         ];
-        let sent: Vec<(String, DataType)> = texts.iter().map(|(name, _)| ((*name).to_owned(), parse_name(name).unwrap())).collect();
-        let arrays: Vec<ArrayRef> = texts.iter().zip(&sent).map(|((_, texts), (_, of))| parse_column(of, texts).unwrap()).collect();
+        let sent: Vec<(String, DataType)> =
+            texts.iter().map(|(name, _)| ((*name).to_owned(), parse_name(name).unwrap())).collect();
+        let arrays: Vec<ArrayRef> = texts
+            .iter()
+            .zip(&sent)
+            .map(|((_, texts), (_, of))| parse_column(of, texts).unwrap())
+            .collect();
         let mut out = Vec::new();
         write_header(&mut out);
-        (0..3).for_each(|row| write_row(&columns(&arrays, Default::default()), row, &mut out).unwrap());
+        (0..3).for_each(|row| {
+            write_row(&columns(&arrays, Default::default()), row, &mut out).unwrap()
+        });
         write_trailer(&mut out);
-        let read = |data| crate::copy_in::read_all(&eddyline_session::CopyOptions { binary: true, ..Default::default() }, &sent, data);
+        let read = |data| {
+            crate::copy_in::read_all(
+                &eddyline_session::CopyOptions { binary: true, ..Default::default() },
+                &sent,
+                data,
+            )
+        };
         let back = read(&out).unwrap();
         assert_eq!(back.columns(), arrays);
         assert_eq!(read(&out[..out.len() - 2]).unwrap(), back);

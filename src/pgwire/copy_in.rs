@@ -31,7 +31,11 @@ pub(crate) struct CopyDecoder<'a> {
 }
 
 impl<'a> CopyDecoder<'a> {
-    pub fn new(format: &'a CopyOptions, client: TextSettings, columns: &'a [(String, DataType)]) -> Self {
+    pub fn new(
+        format: &'a CopyOptions,
+        client: TextSettings,
+        columns: &'a [(String, DataType)],
+    ) -> Self {
         let encoding = format.encoding.filter(|_| !format.binary).unwrap_or(client.encoding);
         CopyDecoder {
             format,
@@ -47,9 +51,24 @@ impl<'a> CopyDecoder<'a> {
     /// Takes the complete records from the pending data.
     pub fn decode(&mut self, is_last: bool) -> Result<RecordBatch> {
         let (rows, taken) = if self.format.binary {
-            copy_binary::read(self.columns, self.encoding, &self.pending, &mut self.binary, is_last)?
+            copy_binary::read(
+                self.columns,
+                self.encoding,
+                &self.pending,
+                &mut self.binary,
+                is_last,
+            )?
         } else {
-            self.date_order.scope(|| copy::read(self.format, self.encoding, self.columns, &self.pending, &mut self.text, is_last))?
+            self.date_order.scope(|| {
+                copy::read(
+                    self.format,
+                    self.encoding,
+                    self.columns,
+                    &self.pending,
+                    &mut self.text,
+                    is_last,
+                )
+            })?
         };
         self.pending.drain(..taken);
         if self.pending.len() > MAX_RECORD_BYTES {
@@ -78,22 +97,32 @@ pub(crate) async fn receive(
         let bytes = match wire.next(None).await? {
             Ok(FrontendMessage::CopyData(bytes)) => bytes,
             Ok(FrontendMessage::CopyDone) => break decoder.decode(true),
-            Ok(FrontendMessage::CopyFail(reason)) => break Err(Error::cancelled(format!("COPY from stdin failed: {reason}"))),
+            Ok(FrontendMessage::CopyFail(reason)) => {
+                break Err(Error::cancelled(format!("COPY from stdin failed: {reason}")));
+            }
             // Ignored as in Postgres: clients send them unaware that a COPY has begun.
             Ok(FrontendMessage::Flush | FrontendMessage::Sync) => continue,
             Ok(FrontendMessage::Terminate) => return Err(Disconnect::Closed),
-            Ok(_) => break Err(message::violation("unexpected message type during COPY from stdin")),
+            Ok(_) => {
+                break Err(message::violation("unexpected message type during COPY from stdin"));
+            }
             Err((_, error)) => break Err(error),
         };
         for piece in bytes.chunks(BATCH_BYTES) {
             decoder.pending.extend_from_slice(piece);
-            if let Err(error) = held.resize_or_wait(2 * (decoder.pending.len() / BATCH_BYTES * BATCH_BYTES)).await {
+            if let Err(error) =
+                held.resize_or_wait(2 * (decoder.pending.len() / BATCH_BYTES * BATCH_BYTES)).await
+            {
                 break 'data Err(if due > BATCH_BYTES { long_record(error) } else { error });
             }
             if decoder.pending.len() < due {
                 continue;
             }
-            let batch = if due > BATCH_BYTES { eddyline_env::spawn::heavy(false, || decoder.decode(false)) } else { decoder.decode(false) };
+            let batch = if due > BATCH_BYTES {
+                eddyline_env::spawn::heavy(false, || decoder.decode(false))
+            } else {
+                decoder.decode(false)
+            };
             // A long record is read from its start each time.
             due = BATCH_BYTES.max(2 * decoder.pending.len());
             if batch.is_err() {
@@ -111,7 +140,11 @@ pub(crate) async fn receive(
 
 /// Decodes data whole, and checks that it gives the same when it is cut at any byte.
 #[cfg(test)]
-pub(crate) fn read_all(format: &CopyOptions, columns: &[(String, DataType)], data: &[u8]) -> Result<RecordBatch> {
+pub(crate) fn read_all(
+    format: &CopyOptions,
+    columns: &[(String, DataType)],
+    data: &[u8],
+) -> Result<RecordBatch> {
     let cut_at = |at: usize| -> Result<RecordBatch> {
         let mut decoder = CopyDecoder::new(format, TextSettings::default(), columns);
         decoder.pending.extend_from_slice(&data[..at]);
@@ -119,8 +152,11 @@ pub(crate) fn read_all(format: &CopyOptions, columns: &[(String, DataType)], dat
         decoder.pending.extend_from_slice(&data[at..]);
         Ok(arrow::compute::concat_batches(first.schema_ref(), [&first, &decoder.decode(true)?])?)
     };
-    let shown = |at| cut_at(at).map_err(|error| format!("{} {:?}", error.message(), error.detail()));
+    let shown =
+        |at| cut_at(at).map_err(|error| format!("{} {:?}", error.message(), error.detail()));
     let whole = shown(0);
-    (1..=data.len()).for_each(|at| assert_eq!(shown(at), whole, "cut at {at} of {:?}", String::from_utf8_lossy(data)));
+    (1..=data.len()).for_each(|at| {
+        assert_eq!(shown(at), whole, "cut at {at} of {:?}", String::from_utf8_lossy(data))
+    });
     cut_at(0)
 }

@@ -57,7 +57,9 @@ pub(crate) fn plain(column: &ArrayRef) -> Result<ArrayRef> {
         DataType::Dictionary(_, value) => Ok(cast(column, value)?),
         DataType::RunEndEncoded(_, value) => Ok(cast(column, value.data_type())?),
         of if vector::is_vector(of) => Ok(column.clone()),
-        DataType::LargeList(f) | DataType::FixedSizeList(f, _) => Ok(cast(column, &DataType::List(f.clone()))?),
+        DataType::LargeList(f) | DataType::FixedSizeList(f, _) => {
+            Ok(cast(column, &DataType::List(f.clone()))?)
+        }
         _ => Ok(column.clone()),
     }
 }
@@ -75,12 +77,22 @@ pub(crate) struct ColumnEncoder<'a> {
 impl<'a> ColumnEncoder<'a> {
     /// `array` must have passed [`plain`].
     pub fn new(array: &'a dyn Array, format: WireFormat, text_settings: TextSettings) -> Self {
-        ColumnEncoder { array, text: TextColumn::new(array).styled(text_settings.style), format, text_settings, oids: Cow::default() }
+        ColumnEncoder {
+            array,
+            text: TextColumn::new(array).styled(text_settings.style),
+            format,
+            text_settings,
+            oids: Cow::default(),
+        }
     }
 
     /// For a column of a result, which may have a declared type.
     pub fn of_field(self, field: &Field) -> Self {
-        if self.format == WireFormat::Binary { ColumnEncoder { oids: WireColumn::binary_oids(field).into(), ..self } } else { self }
+        if self.format == WireFormat::Binary {
+            ColumnEncoder { oids: WireColumn::binary_oids(field).into(), ..self }
+        } else {
+            self
+        }
     }
 
     /// For the elements or a field of a binary value.
@@ -103,22 +115,35 @@ impl<'a> ColumnEncoder<'a> {
         out.extend_from_slice(&[0; 4]);
         match self.format {
             WireFormat::Text => self.text.write(row, out),
-            WireFormat::Binary => write_binary(self.array, row, &self.oids, self.text_settings, out)?,
+            WireFormat::Binary => {
+                write_binary(self.array, row, &self.oids, self.text_settings, out)?
+            }
         }
-        if self.format == WireFormat::Text || self.array.data_type().is_string() || matches!(self.text, TextColumn::Json(_)) {
+        if self.format == WireFormat::Text
+            || self.array.data_type().is_string()
+            || matches!(self.text, TextColumn::Json(_))
+        {
             self.text_settings.encoding.encode_from(out, start + 4)?;
         }
-        let length = i32::try_from(out.len() - start - 4).map_err(|_| Error::user(SqlState::LIMIT_EXCEEDED, "a value exceeds 2 GiB"))?;
+        let length = i32::try_from(out.len() - start - 4)
+            .map_err(|_| Error::user(SqlState::LIMIT_EXCEEDED, "a value exceeds 2 GiB"))?;
         out[start..start + 4].copy_from_slice(&length.to_be_bytes());
         Ok(())
     }
 }
 
 /// The sign words of `numeric` that stand for a whole value.
-pub(crate) const SPECIAL_NUMBERS: [(u16, &str); 3] = [(0xC000, "NaN"), (0xD000, "Infinity"), (0xF000, "-Infinity")];
+pub(crate) const SPECIAL_NUMBERS: [(u16, &str); 3] =
+    [(0xC000, "NaN"), (0xD000, "Infinity"), (0xF000, "-Infinity")];
 
 /// The value of a row in Postgres' binary form, without its length.
-fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: TextSettings, out: &mut Vec<u8>) -> Result<()> {
+fn write_binary(
+    array: &dyn Array,
+    row: usize,
+    oids: &[u32],
+    text_settings: TextSettings,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     use DataType as T;
     macro_rules! value {
         ($t:ty) => {
@@ -152,7 +177,8 @@ fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: Text
             TextColumn::new(array).write(row, out);
         }
         &TIMETZ => out.extend(ZonedTime::decode(array.as_fixed_size_binary().value(row)).to_wire()),
-        of if network::is_network(of) => InetValue::decode(array.as_fixed_size_binary().value(row)).write_wire(*of == network::CIDR, out),
+        of if network::is_network(of) => InetValue::decode(array.as_fixed_size_binary().value(row))
+            .write_wire(*of == network::CIDR, out),
         T::FixedSizeBinary(_) => out.extend_from_slice(array.as_fixed_size_binary().value(row)),
         T::Date32 => match value!(Date32Type) {
             infinite @ (i32::MIN | i32::MAX) => put!(infinite),
@@ -172,7 +198,11 @@ fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: Text
             };
             match micros {
                 Some(infinite @ (i64::MIN | i64::MAX)) => put!(infinite),
-                micros => put!(micros.and_then(|m| m.checked_sub(EPOCH_MICROS)).ok_or_else(timestamp_out_of_range)?),
+                micros => put!(
+                    micros
+                        .and_then(|m| m.checked_sub(EPOCH_MICROS))
+                        .ok_or_else(timestamp_out_of_range)?
+                ),
             }
         }
         T::Interval(IntervalUnit::MonthDayNano) => {
@@ -188,21 +218,28 @@ fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: Text
                 TimeUnit::Microsecond => Some(value!(DurationMicrosecondType)),
                 TimeUnit::Nanosecond => Some(value!(DurationNanosecondType).div_euclid(1_000)),
             };
-            put!(micros.ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "interval out of range"))?);
+            put!(micros.ok_or_else(|| Error::user(
+                SqlState::DATETIME_OVERFLOW,
+                "interval out of range"
+            ))?);
             put!(0i64);
         }
         T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => {
             write_list(array, row, oids.get(1..).unwrap_or_default(), text_settings, out)?
         }
-        of if vector::is_vector(of) => vector::precision(of).write_wire(VectorColumn::new(array).value(row), out),
-        of if text_search::is_text_search(of) => {
-            TextSearchType::of(of).into_iter().for_each(|kind| kind.write_wire(text_search::encoded(array).value(row), out))
+        of if vector::is_vector(of) => {
+            vector::precision(of).write_wire(VectorColumn::new(array).value(row), out)
         }
+        of if text_search::is_text_search(of) => TextSearchType::of(of)
+            .into_iter()
+            .for_each(|kind| kind.write_wire(text_search::encoded(array).value(row), out)),
         of if range::is_range(of) => {
             let flags = range::wire_flags(array.as_struct(), row);
             out.push(flags);
-            for (bounds, _) in
-                range::bounds(array.as_struct()).into_iter().zip(range::from_wire_flags(flags).1).filter(|(_, is_sent)| *is_sent)
+            for (bounds, _) in range::bounds(array.as_struct())
+                .into_iter()
+                .zip(range::from_wire_flags(flags).1)
+                .filter(|(_, is_sent)| *is_sent)
             {
                 let mut bytes = Vec::new();
                 write_binary(bounds, row, &[], text_settings, &mut bytes)?;
@@ -215,9 +252,17 @@ fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: Text
             put!(fields.num_columns() as i32);
             let mut rest = oids.get(1..).unwrap_or_default();
             for field in fields.columns() {
-                let count = if field.data_type().is_nested() { nested_oids(&SqlType::of(field.data_type())).len() } else { 1 };
+                let count = if field.data_type().is_nested() {
+                    nested_oids(&SqlType::of(field.data_type())).len()
+                } else {
+                    1
+                };
                 let field = plain(field)?;
-                let column = ColumnEncoder::nested(field.as_ref(), rest.split_off(..count).unwrap_or_default(), text_settings);
+                let column = ColumnEncoder::nested(
+                    field.as_ref(),
+                    rest.split_off(..count).unwrap_or_default(),
+                    text_settings,
+                );
                 put!(column.oid());
                 column.write(row, out)?;
             }
@@ -240,14 +285,26 @@ fn in_range(days: i64) -> Result<i32> {
 fn write_numeric(text: &str, out: &mut Vec<u8>) {
     if let Some((sign, _)) = SPECIAL_NUMBERS.iter().find(|(_, name)| *name == text) {
         // PostgreSQL sends a scale of 32 with an infinity.
-        return out.extend([0, 0, *sign, if text == "NaN" { 0 } else { 32 }].into_iter().flat_map(u16::to_be_bytes));
+        return out.extend(
+            [0, 0, *sign, if text == "NaN" { 0 } else { 32 }]
+                .into_iter()
+                .flat_map(u16::to_be_bytes),
+        );
     }
     let (negative, digits) = text.strip_prefix('-').map_or((false, text), |d| (true, d));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let whole = whole.trim_start_matches('0');
     // The point falls between groups: pad the whole part on the left and the fraction on the right.
-    let padded = format!("{}{whole}{fraction}{}", &"000"[..(4 - whole.len() % 4) % 4], &"000"[..(4 - fraction.len() % 4) % 4]);
-    let mut groups: Vec<i16> = padded.as_bytes().chunks(4).map(|g| g.iter().fold(0, |n, d| n * 10 + i16::from(d - b'0'))).collect();
+    let padded = format!(
+        "{}{whole}{fraction}{}",
+        &"000"[..(4 - whole.len() % 4) % 4],
+        &"000"[..(4 - fraction.len() % 4) % 4]
+    );
+    let mut groups: Vec<i16> = padded
+        .as_bytes()
+        .chunks(4)
+        .map(|g| g.iter().fold(0, |n, d| n * 10 + i16::from(d - b'0')))
+        .collect();
     let mut weight = (whole.len().div_ceil(4) as i32 - 1) as i16;
     let leading = groups.iter().take_while(|g| **g == 0).count();
     groups.drain(..leading);
@@ -267,19 +324,30 @@ fn write_numeric(text: &str, out: &mut Vec<u8>) {
 }
 
 /// Dimensions, whether NULLs occur, element type, then the elements. Lists of lists must be rectangular, as in Postgres.
-fn write_list(array: &dyn Array, row: usize, oids: &[u32], text_settings: TextSettings, out: &mut Vec<u8>) -> Result<()> {
+fn write_list(
+    array: &dyn Array,
+    row: usize,
+    oids: &[u32],
+    text_settings: TextSettings,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     let mut level = array.as_list::<i32>().value(row);
     let mut dimensions = vec![level.len()];
     while let DataType::List(_) = level.data_type() {
         let lists = level.as_list::<i32>().clone();
         let length = if lists.is_empty() { 0 } else { lists.value_length(0) as usize };
-        if lists.null_count() > 0 || (0..lists.len()).any(|i| lists.value_length(i) as usize != length) {
-            return Err(Error::unsupported("multidimensional arrays must have sub-arrays with matching dimensions")
-                .with_hint("Ask for the column in text format, or cast it to text."));
+        if lists.null_count() > 0
+            || (0..lists.len()).any(|i| lists.value_length(i) as usize != length)
+        {
+            return Err(Error::unsupported(
+                "multidimensional arrays must have sub-arrays with matching dimensions",
+            )
+            .with_hint("Ask for the column in text format, or cast it to text."));
         }
         dimensions.push(length);
         // The values of an array may reach beyond its rows.
-        let (from, to) = (lists.value_offsets()[0] as usize, lists.value_offsets()[lists.len()] as usize);
+        let (from, to) =
+            (lists.value_offsets()[0] as usize, lists.value_offsets()[lists.len()] as usize);
         level = lists.values().slice(from, to - from);
     }
     let level = plain(&level)?;

@@ -10,7 +10,9 @@ use crate::session::{StatementSignature, WireSession};
 use crate::wire::{Disconnect, PortalRows};
 use crate::{array_dimensions, parameters};
 use arrow::array::ArrayRef;
-use eddyline_session::{CommandTag, MemoryCharge, StatementOutcome, SuspendedStatement, TransactionStatus};
+use eddyline_session::{
+    CommandTag, MemoryCharge, StatementOutcome, SuspendedStatement, TransactionStatus,
+};
 use eddyline_types::identifier::quote_ident;
 use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, Result, SqlState, sql_types};
@@ -104,7 +106,10 @@ impl<C: WireSession> WireConnection<'_, C> {
         let parsed = match self.client.parse(sql).map(|mut all| (all.pop(), all.is_empty())) {
             Err(e) => return Ok(Err(e)),
             Ok((_, false)) => {
-                return Ok(Err(Error::user(SqlState::SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")));
+                return Ok(Err(Error::user(
+                    SqlState::SYNTAX_ERROR,
+                    "cannot insert multiple commands into a prepared statement",
+                )));
             }
             Ok((None, true)) => return Ok(Ok(None)),
             Ok((Some(parsed), true)) => parsed,
@@ -115,23 +120,38 @@ impl<C: WireSession> WireConnection<'_, C> {
         Ok(self.wire.watch(self.client.prepare(&parsed, hints)).await?.map(Some))
     }
 
-    pub async fn parse(&mut self, name: String, sql: &str, types: Vec<u32>) -> Result<Result<()>, Disconnect> {
+    pub async fn parse(
+        &mut self,
+        name: String,
+        sql: &str,
+        types: Vec<u32>,
+    ) -> Result<Result<()>, Disconnect> {
         if !name.is_empty() && self.extended.statements.contains_key(&name) {
-            return Ok(Err(Error::user(SqlState::DUPLICATE_PREPARED, format!("prepared statement \"{name}\" already exists"))));
+            return Ok(Err(Error::user(
+                SqlState::DUPLICATE_PREPARED,
+                format!("prepared statement \"{name}\" already exists"),
+            )));
         }
         if self.extended.statements.len() >= MAX_NAMES {
-            return Ok(Err(Error::user(SqlState::LIMIT_EXCEEDED, "too many prepared statements on one connection")
-                .with_hint("Use DEALLOCATE to release unused statements.")));
+            return Ok(Err(Error::user(
+                SqlState::LIMIT_EXCEEDED,
+                "too many prepared statements on one connection",
+            )
+            .with_hint("Use DEALLOCATE to release unused statements.")));
         }
         let hints: Vec<_> = types.iter().map(|oid| sql_types::from_oid(*oid)).collect();
-        let prepared = match name.is_empty().then(|| self.client.cached_statement(sql, &hints)).flatten() {
-            None => match self.prepare_text(sql, &hints).await? {
-                Ok(prepared) => prepared,
-                Err(e) => return Ok(Err(e)),
-            },
-            cached => cached,
-        };
-        let oids = prepared.as_ref().map(|prepared| parameters::wire_oids(&types, prepared.parameters())).unwrap_or_default();
+        let prepared =
+            match name.is_empty().then(|| self.client.cached_statement(sql, &hints)).flatten() {
+                None => match self.prepare_text(sql, &hints).await? {
+                    Ok(prepared) => prepared,
+                    Err(e) => return Ok(Err(e)),
+                },
+                cached => cached,
+            };
+        let oids = prepared
+            .as_ref()
+            .map(|prepared| parameters::wire_oids(&types, prepared.parameters()))
+            .unwrap_or_default();
         let statement = WireStatement { prepared, oids };
         if !name.is_empty() {
             self.client.note_wire_statement(&name, statement.prepared.clone());
@@ -144,27 +164,47 @@ impl<C: WireSession> WireConnection<'_, C> {
     pub fn bind(&mut self, bind: BindMessage) -> Result<()> {
         let statement = self.extended.statement(&bind.statement)?.clone();
         let wanted = statement.prepared.as_ref().map_or(&[][..], |p| p.parameters());
-        let wanted: Vec<_> = wanted.iter().map(|data_type| self.client.client_type(data_type)).collect();
+        let wanted: Vec<_> =
+            wanted.iter().map(|data_type| self.client.client_type(data_type)).collect();
         let settings = self.wire.replies.text_settings;
-        let is_ignored = |number| statement.prepared.as_ref().is_some_and(|p| p.ignores_dimensions(number));
-        let decode = || array_dimensions::decode(&bind, &statement.oids, &wanted, settings.encoding, is_ignored);
+        let is_ignored =
+            |number| statement.prepared.as_ref().is_some_and(|p| p.ignores_dimensions(number));
+        let decode = || {
+            array_dimensions::decode(&bind, &statement.oids, &wanted, settings.encoding, is_ignored)
+        };
         let values = settings.style.dates.order.scope(decode)?;
-        let columns = statement.prepared.as_ref().and_then(|p| p.result()).map_or(0, |s| s.fields().len());
+        let columns =
+            statement.prepared.as_ref().and_then(|p| p.result()).map_or(0, |s| s.fields().len());
         if bind.result_formats.len() > 1 && bind.result_formats.len() != columns {
-            let message = format!("bind message has {} result formats but query has {columns} columns", bind.result_formats.len());
+            let message = format!(
+                "bind message has {} result formats but query has {columns} columns",
+                bind.result_formats.len()
+            );
             return Err(violation(message));
         }
         if !bind.portal.is_empty()
-            && (self.extended.portals.contains_key(&bind.portal) || self.client.cursor_schema(&bind.portal).is_some())
+            && (self.extended.portals.contains_key(&bind.portal)
+                || self.client.cursor_schema(&bind.portal).is_some())
         {
-            return Err(Error::user(SqlState("42P03"), format!("cursor \"{}\" already exists", bind.portal)));
+            return Err(Error::user(
+                SqlState("42P03"),
+                format!("cursor \"{}\" already exists", bind.portal),
+            ));
         }
         if self.extended.portals.len() >= MAX_NAMES {
-            return Err(Error::user(SqlState::LIMIT_EXCEEDED, "too many portals on one connection"));
+            return Err(Error::user(
+                SqlState::LIMIT_EXCEEDED,
+                "too many portals on one connection",
+            ));
         }
         let bytes = values.iter().map(|value| value.get_array_memory_size()).sum();
         let held = self.client.account().hold(bytes)?;
-        let portal = Portal { statement, formats: bind.result_formats, state: PortalState::Bound(values), _held: held };
+        let portal = Portal {
+            statement,
+            formats: bind.result_formats,
+            state: PortalState::Bound(values),
+            _held: held,
+        };
         self.extended.portals.insert(bind.portal, portal);
         self.wire.replies.bare(b'2');
         Ok(())
@@ -212,21 +252,27 @@ impl<C: WireSession> WireConnection<'_, C> {
 
     pub async fn execute(&mut self, name: &str, max_rows: u32) -> Result<Result<()>, Disconnect> {
         // The portal is taken out while it runs: an error or a lost client drops it, and with it the query.
-        let Some(mut portal) = self.extended.portals.remove(name) else { return Box::pin(self.fetch(name, max_rows, &[])).await };
+        let Some(mut portal) = self.extended.portals.remove(name) else {
+            return Box::pin(self.fetch(name, max_rows, &[])).await;
+        };
         let state = std::mem::replace(&mut portal.state, PortalState::Done(CommandTag::Empty));
         portal.state = match state {
-            PortalState::Bound(values) => match self.begin(portal.statement.clone(), &values).await? {
-                Ok(state) => state,
-                Err(e) => return Ok(Err(e)),
-            },
+            PortalState::Bound(values) => {
+                match self.begin(portal.statement.clone(), &values).await? {
+                    Ok(state) => state,
+                    Err(e) => return Ok(Err(e)),
+                }
+            }
             other => other,
         };
         let limit = (max_rows > 0).then_some(u64::from(max_rows));
         portal.state = match portal.state {
-            PortalState::Cursor => match Box::pin(self.fetch(name, max_rows, &portal.formats)).await? {
-                Ok(()) => PortalState::Cursor,
-                Err(e) => return Ok(Err(e)),
-            },
+            PortalState::Cursor => {
+                match Box::pin(self.fetch(name, max_rows, &portal.formats)).await? {
+                    Ok(()) => PortalState::Cursor,
+                    Err(e) => return Ok(Err(e)),
+                }
+            }
             PortalState::Running(tag, mut rows, suspended) => {
                 if let Some(statement) = suspended {
                     self.client.resume(statement);
@@ -269,14 +315,22 @@ impl<C: WireSession> WireConnection<'_, C> {
     }
 
     /// Execute for a cursor of the session.
-    async fn fetch(&mut self, name: &str, max_rows: u32, formats: &[i16]) -> Result<Result<()>, Disconnect> {
+    async fn fetch(
+        &mut self,
+        name: &str,
+        max_rows: u32,
+        formats: &[i16],
+    ) -> Result<Result<()>, Disconnect> {
         if self.client.cursor_schema(name).is_none() {
             return Ok(Err(no_portal(name)));
         }
         let count = if max_rows == 0 { "ALL".to_owned() } else { max_rows.to_string() };
         let client = &mut self.client;
         let fetch = async {
-            let statement = client.parse(&format!("FETCH {count} FROM {}", quote_ident(name)))?.pop().ok_or_else(|| no_portal(name))?;
+            let statement = client
+                .parse(&format!("FETCH {count} FROM {}", quote_ident(name)))?
+                .pop()
+                .ok_or_else(|| no_portal(name))?;
             let prepared = client.prepare(&statement, &[]).await?;
             client.execute(&prepared, &[]).await
         };
@@ -284,16 +338,24 @@ impl<C: WireSession> WireConnection<'_, C> {
             Ok(outcome) => PortalRows::new(outcome.rows),
             Err(e) => return Ok(Err(e)),
         };
-        let sent = self.wire.send_rows(&mut rows, None, |column| format_of(formats, column)).await?;
-        Ok(sent.and_then(|_| self.client.apply_setting_changes()).map(|()| match max_rows > 0 && rows.sent == u64::from(max_rows) {
-            true => self.wire.replies.bare(b's'),
-            false => self.complete(&CommandTag::Rows("SELECT"), rows.sent),
+        let sent =
+            self.wire.send_rows(&mut rows, None, |column| format_of(formats, column)).await?;
+        Ok(sent.and_then(|_| self.client.apply_setting_changes()).map(|()| {
+            match max_rows > 0 && rows.sent == u64::from(max_rows) {
+                true => self.wire.replies.bare(b's'),
+                false => self.complete(&CommandTag::Rows("SELECT"), rows.sent),
+            }
         }))
     }
 
     /// SQL and the protocol share the names of cursors: a portal that a statement names is handed to the session.
-    pub async fn share_portal(&mut self, statement: &C::Statement) -> Result<Result<()>, Disconnect> {
-        let Some((name, mut portal)) = C::cursor_of(statement).and_then(|name| self.extended.portals.remove_entry(name)) else {
+    pub async fn share_portal(
+        &mut self,
+        statement: &C::Statement,
+    ) -> Result<Result<()>, Disconnect> {
+        let Some((name, mut portal)) =
+            C::cursor_of(statement).and_then(|name| self.extended.portals.remove_entry(name))
+        else {
             return Ok(Ok(()));
         };
         if let PortalState::Bound(values) = &portal.state {
@@ -307,7 +369,9 @@ impl<C: WireSession> WireConnection<'_, C> {
         let schema = portal.statement.prepared.as_ref().and_then(|prepared| prepared.result());
         if let Some(schema) = schema.filter(|_| !matches!(portal.state, PortalState::Cursor)) {
             let rows = match std::mem::replace(&mut portal.state, PortalState::Cursor) {
-                PortalState::Running(_, rows, _) => futures::stream::iter(rows.rest.map(Ok)).chain(rows.stream).boxed(),
+                PortalState::Running(_, rows, _) => {
+                    futures::stream::iter(rows.rest.map(Ok)).chain(rows.stream).boxed()
+                }
                 _ => futures::stream::empty().boxed(),
             };
             self.client.adopt_cursor(&name, schema, rows);
@@ -316,23 +380,34 @@ impl<C: WireSession> WireConnection<'_, C> {
         Ok(Ok(()))
     }
 
-    async fn begin(&mut self, statement: Arc<WireStatement<C>>, values: &[ArrayRef]) -> Result<Result<PortalState>, Disconnect> {
-        let Some(prepared) = statement.prepared.clone() else { return Ok(Ok(PortalState::Done(CommandTag::Empty))) };
+    async fn begin(
+        &mut self,
+        statement: Arc<WireStatement<C>>,
+        values: &[ArrayRef],
+    ) -> Result<Result<PortalState>, Disconnect> {
+        let Some(prepared) = statement.prepared.clone() else {
+            return Ok(Ok(PortalState::Done(CommandTag::Empty)));
+        };
         let outcome = match self.wire.watch(self.client.execute(&prepared, values)).await? {
             Ok(outcome) => outcome,
             Err(e) => return Ok(Err(e)),
         };
-        let StatementOutcome { tag, schema, rows, .. } = match self.handle_notices_and_copy(outcome).await? {
-            Ok(Some(outcome)) => outcome,
-            Ok(None) => return Ok(Ok(PortalState::Copied)),
-            Err(e) => return Ok(Err(e)),
-        };
+        let StatementOutcome { tag, schema, rows, .. } =
+            match self.handle_notices_and_copy(outcome).await? {
+                Ok(Some(outcome)) => outcome,
+                Ok(None) => return Ok(Ok(PortalState::Copied)),
+                Err(e) => return Ok(Err(e)),
+            };
         if let (Some(told), Some(got)) = (prepared.result(), &schema)
             && !told
                 .fields()
                 .iter()
-                .map(|field| (self.client.client_type(field.data_type()), WireColumn::binary_oids(field)))
-                .eq(got.fields().iter().map(|field| (self.client.client_type(field.data_type()), WireColumn::binary_oids(field))))
+                .map(|field| {
+                    (self.client.client_type(field.data_type()), WireColumn::binary_oids(field))
+                })
+                .eq(got.fields().iter().map(|field| {
+                    (self.client.client_type(field.data_type()), WireColumn::binary_oids(field))
+                }))
         {
             return Ok(Err(Error::unsupported("cached plan must not change result type")));
         }

@@ -120,8 +120,13 @@ pub fn take_startup(buffer: &mut BytesMut) -> Result<Option<StartupPacket>> {
     let mut body = MessageBodyReader(buffer.split_to(length).freeze(), ClientEncoding::default());
     body.0.advance(4);
     match body.u32()? {
-        code @ (80_877_103 | 80_877_104) => Ok(Some(StartupPacket::Encryption { tls: code == 80_877_103 })),
-        80_877_102 => Ok(Some(StartupPacket::Cancel { process_id: body.u32()? as i32, secret: body.u32()? as i32 })),
+        code @ (80_877_103 | 80_877_104) => {
+            Ok(Some(StartupPacket::Encryption { tls: code == 80_877_103 }))
+        }
+        80_877_102 => Ok(Some(StartupPacket::Cancel {
+            process_id: body.u32()? as i32,
+            secret: body.u32()? as i32,
+        })),
         version if version >> 16 == 3 => {
             let mut parameters = Vec::new();
             loop {
@@ -156,11 +161,18 @@ pub enum MalformedMessage {
 }
 
 /// Takes the next message from the buffer; `None`: it is not complete.
-pub fn take(buffer: &mut BytesMut, encoding: ClientEncoding) -> Result<Option<FrontendMessage>, MalformedMessage> {
+pub fn take(
+    buffer: &mut BytesMut,
+    encoding: ClientEncoding,
+) -> Result<Option<FrontendMessage>, MalformedMessage> {
     let Some(length) = frame_length(buffer) else { return Ok(None) };
     let kind = buffer[0];
     if !(4..=MAX_MESSAGE_BYTES).contains(&length) || !is_known(kind) {
-        let message = if is_known(kind) { "invalid message length".into() } else { format!("invalid frontend message type {kind}") };
+        let message = if is_known(kind) {
+            "invalid message length".into()
+        } else {
+            format!("invalid frontend message type {kind}")
+        };
         return Err(MalformedMessage::Frame(violation(message)));
     }
     if buffer.len() <= length {
@@ -177,7 +189,11 @@ fn parse(kind: u8, mut body: MessageBodyReader) -> Result<FrontendMessage> {
         b'P' => {
             let (name, sql) = (body.text()?, body.text()?);
             let count = body.u16()?;
-            FrontendMessage::Parse { name, sql, types: (0..count).map(|_| body.u32()).collect::<Result<_>>()? }
+            FrontendMessage::Parse {
+                name,
+                sql,
+                types: (0..count).map(|_| body.u32()).collect::<Result<_>>()?,
+            }
         }
         b'B' => FrontendMessage::Bind(body.bind()?),
         b'D' => FrontendMessage::Describe(body.target()?),
@@ -206,7 +222,22 @@ pub fn sasl_initial_response(body: Bytes) -> Result<(String, Bytes)> {
 }
 
 fn is_known(kind: u8) -> bool {
-    matches!(kind, b'Q' | b'P' | b'B' | b'D' | b'C' | b'E' | b'S' | b'H' | b'X' | b'd' | b'c' | b'f' | b'F' | b'p')
+    matches!(
+        kind,
+        b'Q' | b'P'
+            | b'B'
+            | b'D'
+            | b'C'
+            | b'E'
+            | b'S'
+            | b'H'
+            | b'X'
+            | b'd'
+            | b'c'
+            | b'f'
+            | b'F'
+            | b'p'
+    )
 }
 
 /// The rest of a message's body.
@@ -230,7 +261,11 @@ impl MessageBodyReader {
 
     /// A null-terminated string.
     fn text(&mut self) -> Result<String> {
-        let end = self.0.iter().position(|b| *b == 0).ok_or_else(|| violation("invalid string in message"))?;
+        let end = self
+            .0
+            .iter()
+            .position(|b| *b == 0)
+            .ok_or_else(|| violation("invalid string in message"))?;
         let bytes = self.take(end)?;
         self.take(1)?;
         Ok(self.1.decode(&bytes)?.into_owned())
@@ -260,10 +295,18 @@ impl MessageBodyReader {
         for _ in 0..count {
             parameters.push(match self.u32()? as i32 {
                 -1 => None,
-                length => Some(self.take(usize::try_from(length).map_err(|_| violation("invalid parameter length"))?)?),
+                length => Some(self.take(
+                    usize::try_from(length).map_err(|_| violation("invalid parameter length"))?,
+                )?),
             });
         }
-        Ok(BindMessage { portal, statement, parameter_formats, parameters, result_formats: self.formats()? })
+        Ok(BindMessage {
+            portal,
+            statement,
+            parameter_formats,
+            parameters,
+            result_formats: self.formats()?,
+        })
     }
 }
 
@@ -290,7 +333,10 @@ mod tests {
         }
         let mut twice = whole.clone();
         twice.extend_from_slice(&frame(b'S', b""));
-        assert_eq!(take(&mut twice, Default::default()).unwrap(), Some(FrontendMessage::Query("select 1".into())));
+        assert_eq!(
+            take(&mut twice, Default::default()).unwrap(),
+            Some(FrontendMessage::Query("select 1".into()))
+        );
         assert_eq!(take(&mut twice, Default::default()).unwrap(), Some(FrontendMessage::Sync));
         assert!(twice.is_empty());
     }
@@ -300,7 +346,10 @@ mod tests {
         let mut buffer = frame(b'P', b"\0select\0\xff\xff\0\0\0\x17");
         buffer.extend_from_slice(&frame(b'S', b""));
         let error = take(&mut buffer, Default::default()).unwrap_err();
-        assert!(matches!(&error, MalformedMessage::Body(b'P', e) if e.message() == "insufficient data left in message"), "{error:?}");
+        assert!(
+            matches!(&error, MalformedMessage::Body(b'P', e) if e.message() == "insufficient data left in message"),
+            "{error:?}"
+        );
         assert_eq!(take(&mut buffer, Default::default()).unwrap(), Some(FrontendMessage::Sync));
     }
 
@@ -314,7 +363,10 @@ mod tests {
             parameters: vec![None, Some(Bytes::from_static(b"ab"))],
             result_formats: vec![],
         };
-        assert_eq!(take(&mut buffer, Default::default()).unwrap(), Some(FrontendMessage::Bind(expected)));
+        assert_eq!(
+            take(&mut buffer, Default::default()).unwrap(),
+            Some(FrontendMessage::Bind(expected))
+        );
     }
 
     #[test]
@@ -322,14 +374,20 @@ mod tests {
         let mut buffer = BytesMut::new();
         buffer.put_u32(8);
         buffer.put_u32(80_877_103);
-        assert_eq!(take_startup(&mut buffer).unwrap(), Some(StartupPacket::Encryption { tls: true }));
+        assert_eq!(
+            take_startup(&mut buffer).unwrap(),
+            Some(StartupPacket::Encryption { tls: true })
+        );
         buffer.put_u32(4 + 4 + 15);
         buffer.put_u32(196_608);
         buffer.put_slice(b"USER\0root\0\0");
         assert_eq!(take_startup(&mut buffer).unwrap(), None);
         buffer.put_slice(b"\0\0\0\0");
         let parameters = vec![("user".to_owned(), "root".to_owned())];
-        assert_eq!(take_startup(&mut buffer).unwrap(), Some(StartupPacket::Session { minor: 0, parameters }));
+        assert_eq!(
+            take_startup(&mut buffer).unwrap(),
+            Some(StartupPacket::Session { minor: 0, parameters })
+        );
         let mut http = BytesMut::from(&b"GET / HTTP/1.1\r\n"[..]);
         assert!(take_startup(&mut http).is_err());
     }
@@ -338,7 +396,9 @@ mod tests {
     fn random_bytes_never_panic() {
         for seed in 0..20_000 {
             let mut rng = eddyline_env::random::seeded(seed);
-            let bytes: Vec<u8> = (0..rng.random_range(0..200)).map(|_| [0, 1, rng.random()][rng.random_range(0..3)]).collect();
+            let bytes: Vec<u8> = (0..rng.random_range(0..200))
+                .map(|_| [0, 1, rng.random()][rng.random_range(0..3)])
+                .collect();
             let mut buffer = BytesMut::from(&bytes[..]);
             while let Ok(Some(_)) = take(&mut buffer, Default::default()) {}
             let mut buffer = frame(b"QPBDCESHXdcfFp"[rng.random_range(0..14)], &bytes);

@@ -22,11 +22,20 @@ use std::sync::Arc;
 /// The type of each parameter on the wire: what the client has declared (0: not), else what the statement wants.
 pub(crate) fn wire_oids(declared: &[u32], wanted: &[DataType]) -> Vec<u32> {
     let known = |oid: &u32| *oid != 0 && *oid != PG_UNKNOWN.oid;
-    wanted.iter().enumerate().map(|(i, t)| declared.get(i).copied().filter(known).unwrap_or_else(|| sql_types::oid(t))).collect()
+    wanted
+        .iter()
+        .enumerate()
+        .map(|(i, t)| declared.get(i).copied().filter(known).unwrap_or_else(|| sql_types::oid(t)))
+        .collect()
 }
 
 /// One array of one row for each parameter.
-pub(crate) fn decode(bind: &BindMessage, oids: &[u32], wanted: &[DataType], encoding: ClientEncoding) -> Result<Vec<ArrayRef>> {
+pub(crate) fn decode(
+    bind: &BindMessage,
+    oids: &[u32],
+    wanted: &[DataType],
+    encoding: ClientEncoding,
+) -> Result<Vec<ArrayRef>> {
     let count = bind.parameters.len();
     if count != wanted.len() {
         return Err(violation(format!(
@@ -36,10 +45,15 @@ pub(crate) fn decode(bind: &BindMessage, oids: &[u32], wanted: &[DataType], enco
         )));
     }
     if bind.parameter_formats.len() > 1 && bind.parameter_formats.len() != count {
-        return Err(violation(format!("bind message has {} parameter formats but {count} parameters", bind.parameter_formats.len())));
+        return Err(violation(format!(
+            "bind message has {} parameter formats but {count} parameters",
+            bind.parameter_formats.len()
+        )));
     }
     let mut values = Vec::with_capacity(count);
-    for (i, (value, (oid, wanted))) in bind.parameters.iter().zip(oids.iter().zip(wanted)).enumerate() {
+    for (i, (value, (oid, wanted))) in
+        bind.parameters.iter().zip(oids.iter().zip(wanted)).enumerate()
+    {
         let Some(value) = value else {
             values.push(new_null_array(wanted, 1));
             continue;
@@ -48,9 +62,10 @@ pub(crate) fn decode(bind: &BindMessage, oids: &[u32], wanted: &[DataType], enco
             WireFormat::Text => text(&encoding.decode(value)?, *oid, wanted)?,
             WireFormat::Binary => {
                 let array = binary(value, *oid, encoding).map_err(|e| match e {
-                    BinaryDecodeError::Format => {
-                        Error::user(SqlState::INVALID_BINARY, format!("incorrect binary data format in bind parameter {}", i + 1))
-                    }
+                    BinaryDecodeError::Format => Error::user(
+                        SqlState::INVALID_BINARY,
+                        format!("incorrect binary data format in bind parameter {}", i + 1),
+                    ),
                     BinaryDecodeError::Value(e) => e,
                 })?;
                 convert(array, wanted)?
@@ -82,11 +97,15 @@ pub(crate) fn convert(array: ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
     if array.data_type() == wanted {
         return Ok(array);
     }
-    if let Some(texts) = array.as_string_opt::<i32>().filter(|_| wanted.is_nested() || network::is_network(wanted)) {
+    if let Some(texts) =
+        array.as_string_opt::<i32>().filter(|_| wanted.is_nested() || network::is_network(wanted))
+    {
         return parse_column(wanted, &texts.iter().collect::<Vec<_>>());
     }
     match VectorType::of(wanted) {
-        Some(of) if matches!(array.data_type(), DataType::List(_)) => return of.cast_arrays(&array),
+        Some(of) if matches!(array.data_type(), DataType::List(_)) => {
+            return of.cast_arrays(&array);
+        }
         Some(of) if is_vector(array.data_type()) => return of.cast_vectors(&array),
         _ => {}
     }
@@ -95,8 +114,11 @@ pub(crate) fn convert(array: ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
     }
     let options = CastOptions { safe: false, ..CastOptions::default() };
     cast_with_options(&array, wanted, &options).map_err(|e| {
-        Error::user(SqlState::CANNOT_COERCE, format!("cannot convert a parameter to type {}", sql_types::sql_name(wanted)))
-            .with_detail(e.to_string())
+        Error::user(
+            SqlState::CANNOT_COERCE,
+            format!("cannot convert a parameter to type {}", sql_types::sql_name(wanted)),
+        )
+        .with_detail(e.to_string())
     })
 }
 
@@ -127,7 +149,11 @@ fn string(value: &[u8], encoding: ClientEncoding) -> Result<ArrayRef, BinaryDeco
 }
 
 /// A value as Postgres' receive functions read it.
-pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result<ArrayRef, BinaryDecodeError> {
+pub(crate) fn binary(
+    value: &[u8],
+    oid: u32,
+    encoding: ClientEncoding,
+) -> Result<ArrayRef, BinaryDecodeError> {
     macro_rules! array {
         ($array:ident, $value:expr) => {
             Arc::new($array::from(vec![$value])) as ArrayRef
@@ -147,15 +173,25 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
         PG_INT4 => array!(Int32Array, i32::from_be_bytes(fixed(value)?)),
         PG_INT8 => array!(Int64Array, i64::from_be_bytes(fixed(value)?)),
         PG_OID => array!(UInt32Array, u32::from_be_bytes(fixed(value)?)),
-        PG_FLOAT4 => array!(Float32Array, eddyline_types::value_parse::canonical_real(f32::from_be_bytes(fixed(value)?))),
-        PG_FLOAT8 => array!(Float64Array, eddyline_types::value_parse::canonical_float(f64::from_be_bytes(fixed(value)?))),
+        PG_FLOAT4 => array!(
+            Float32Array,
+            eddyline_types::value_parse::canonical_real(f32::from_be_bytes(fixed(value)?))
+        ),
+        PG_FLOAT8 => array!(
+            Float64Array,
+            eddyline_types::value_parse::canonical_float(f64::from_be_bytes(fixed(value)?))
+        ),
         PG_BYTEA => Arc::new(BinaryArray::from(vec![value])),
         PG_DATE => {
             let days = match i32::from_be_bytes(fixed(value)?) {
                 infinite @ (i32::MIN | i32::MAX) => i64::from(infinite),
                 days => i64::from(days) + EPOCH_DAYS,
             };
-            array!(Date32Array, i32::try_from(days).map_err(|_| Error::user(SqlState::DATETIME_OVERFLOW, "date out of range"))?)
+            array!(
+                Date32Array,
+                i32::try_from(days)
+                    .map_err(|_| Error::user(SqlState::DATETIME_OVERFLOW, "date out of range"))?
+            )
         }
         PG_TIME => match i64::from_be_bytes(fixed(value)?) {
             micros @ 0..=86_400_000_000 => array!(Time64MicrosecondArray, micros),
@@ -174,21 +210,40 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
             let micros = i64::from_be_bytes(fixed(&bytes[..8])?);
             let days = i32::from_be_bytes(fixed(&bytes[8..12])?);
             let months = i32::from_be_bytes(fixed(&bytes[12..])?);
-            let nanos = micros.checked_mul(1_000).ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "interval out of range"))?;
+            let nanos = micros
+                .checked_mul(1_000)
+                .ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "interval out of range"))?;
             array!(IntervalMonthDayNanoArray, IntervalMonthDayNano::new(months, days, nanos))
         }
         PG_NUMERIC => numeric(value)?,
-        PG_TIMETZ => timetz::column([Some(ZonedTime::from_wire(value).ok_or(BinaryDecodeError::Format)?)])?,
+        PG_TIMETZ => {
+            timetz::column([Some(ZonedTime::from_wire(value).ok_or(BinaryDecodeError::Format)?)])?
+        }
         PG_INT4RANGE | PG_INT8RANGE | PG_NUMRANGE | PG_DATERANGE | PG_TSRANGE | PG_TSTZRANGE => {
-            range_of(value, sql_types::from_oid(oid).as_ref().and_then(range::element).ok_or(BinaryDecodeError::Format)?, encoding)?
+            range_of(
+                value,
+                sql_types::from_oid(oid)
+                    .as_ref()
+                    .and_then(range::element)
+                    .ok_or(BinaryDecodeError::Format)?,
+                encoding,
+            )?
         }
         PG_TSVECTOR | PG_TSQUERY => {
-            let kind = if *known == PG_TSVECTOR { TextSearchType::Vector } else { TextSearchType::Query };
-            kind.column([Some(kind.read_wire(value).ok_or(BinaryDecodeError::Format)?)].into_iter().collect())
+            let kind =
+                if *known == PG_TSVECTOR { TextSearchType::Vector } else { TextSearchType::Query };
+            kind.column(
+                [Some(kind.read_wire(value).ok_or(BinaryDecodeError::Format)?)]
+                    .into_iter()
+                    .collect(),
+            )
         }
         PG_INET | PG_CIDR => {
             let of = if *known == PG_INET { network::INET } else { network::CIDR };
-            parse_column(&of, &[Some(&InetValue::from_wire(value).ok_or(BinaryDecodeError::Format)?.text(true))])?
+            parse_column(
+                &of,
+                &[Some(&InetValue::from_wire(value).ok_or(BinaryDecodeError::Format)?.text(true))],
+            )?
         }
         PG_UUID => {
             let bytes: [u8; 16] = fixed(value)?;
@@ -197,21 +252,33 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
         PG_JSONB | PG_JSON => {
             // Only `jsonb` has this version byte. COPY knows a column by its storage, which the two share in older tables.
             let text = value.strip_prefix(&[1]).unwrap_or(value);
-            parse_column(if *known == PG_JSON { &JSON } else { &JSONB }, &[Some(&encoding.decode(text)?)])?
+            parse_column(
+                if *known == PG_JSON { &JSON } else { &JSONB },
+                &[Some(&encoding.decode(text)?)],
+            )?
         }
         PG_VECTOR | PG_HALFVEC => {
             let of = if *known == PG_VECTOR { VectorType::Single } else { VectorType::Half };
             let elements = of.read_wire(value).ok_or(BinaryDecodeError::Format)?;
             of.check(&elements).map(|()| of.column([Some(elements)]))?
         }
-        PG_RECORD => return Err(Error::unsupported("input of anonymous composite types is not implemented").into()),
+        PG_RECORD => {
+            return Err(
+                Error::unsupported("input of anonymous composite types is not implemented").into()
+            );
+        }
         _ => string(value, encoding)?,
     })
 }
 
 fn numeric(value: &[u8]) -> Result<ArrayRef, BinaryDecodeError> {
-    let words: Vec<u16> = value.chunks(2).map(|w| Ok(u16::from_be_bytes(fixed(w)?))).collect::<Result<_, BinaryDecodeError>>()?;
-    let [count, weight, sign, scale, groups @ ..] = &words[..] else { return Err(BinaryDecodeError::Format) };
+    let words: Vec<u16> = value
+        .chunks(2)
+        .map(|w| Ok(u16::from_be_bytes(fixed(w)?)))
+        .collect::<Result<_, BinaryDecodeError>>()?;
+    let [count, weight, sign, scale, groups @ ..] = &words[..] else {
+        return Err(BinaryDecodeError::Format);
+    };
     if groups.len() != usize::from(*count) || groups.iter().any(|g| *g > 9999) {
         return Err(BinaryDecodeError::Format);
     }
@@ -231,24 +298,44 @@ fn numeric(value: &[u8]) -> Result<ArrayRef, BinaryDecodeError> {
     // The last group may reach one digit beyond the largest scale.
     let zeros = if text.len() > 2 && text.ends_with('0') { text.pop().map_or(0, |_| 1) } else { 0 };
     text.push_str(&format!("e{}", (weight - i32::from(*count) + 1) * 4 + zeros));
-    Ok(collect([Numeric::parse(&text)?.round((*scale).into(), Rounding::TowardZero).map(Some)], &NUMERIC)?)
+    Ok(collect(
+        [Numeric::parse(&text)?.round((*scale).into(), Rounding::TowardZero).map(Some)],
+        &NUMERIC,
+    )?)
 }
 
-fn range_of(value: &[u8], element: &DataType, encoding: ClientEncoding) -> Result<ArrayRef, BinaryDecodeError> {
+fn range_of(
+    value: &[u8],
+    element: &DataType,
+    encoding: ClientEncoding,
+) -> Result<ArrayRef, BinaryDecodeError> {
     let (flags, mut rest) = value.split_first().ok_or(BinaryDecodeError::Format)?;
     let (shape, are_sent) = range::from_wire_flags(*flags);
     let [lower, upper] = are_sent.map(|is_sent| {
         if !is_sent {
             return Ok(new_null_array(element, 1));
         }
-        let length = u32::from_be_bytes(fixed(rest.split_off(..4).ok_or(BinaryDecodeError::Format)?)?);
-        binary(rest.split_off(..length as usize).ok_or(BinaryDecodeError::Format)?, sql_types::oid(element), encoding)
+        let length =
+            u32::from_be_bytes(fixed(rest.split_off(..4).ok_or(BinaryDecodeError::Format)?)?);
+        binary(
+            rest.split_off(..length as usize).ok_or(BinaryDecodeError::Format)?,
+            sql_types::oid(element),
+            encoding,
+        )
     });
-    if rest.is_empty() { Ok(range::column([lower?, upper?], vec![Some(shape)])?) } else { Err(BinaryDecodeError::Format) }
+    if rest.is_empty() {
+        Ok(range::column([lower?, upper?], vec![Some(shape)])?)
+    } else {
+        Err(BinaryDecodeError::Format)
+    }
 }
 
 /// An array of one or no dimension; more dimensions nest.
-fn list(value: &[u8], element: u32, encoding: ClientEncoding) -> Result<ArrayRef, BinaryDecodeError> {
+fn list(
+    value: &[u8],
+    element: u32,
+    encoding: ClientEncoding,
+) -> Result<ArrayRef, BinaryDecodeError> {
     let mut rest = value;
     let mut word = || -> Result<i32, BinaryDecodeError> {
         let (head, tail) = rest.split_first_chunk::<4>().ok_or(BinaryDecodeError::Format)?;
@@ -256,7 +343,8 @@ fn list(value: &[u8], element: u32, encoding: ClientEncoding) -> Result<ArrayRef
         Ok(i32::from_be_bytes(*head))
     };
     let (dimensions, _nulls, sent) = (word()?, word()?, word()? as u32);
-    let storage = |oid: u32| sql_types::from_oid(oid).or((oid >= FIRST_OID).then_some(DataType::Utf8));
+    let storage =
+        |oid: u32| sql_types::from_oid(oid).or((oid >= FIRST_OID).then_some(DataType::Utf8));
     if !(0..=6).contains(&dimensions) || storage(sent) != storage(element) {
         return Err(BinaryDecodeError::Format);
     }
@@ -265,7 +353,10 @@ fn list(value: &[u8], element: u32, encoding: ClientEncoding) -> Result<ArrayRef
         lengths.push(usize::try_from(word()?).map_err(|_| BinaryDecodeError::Format)?);
         word()?;
     }
-    let total = lengths.iter().try_fold(usize::from(dimensions > 0), |n, l| n.checked_mul(*l)).ok_or(BinaryDecodeError::Format)?;
+    let total = lengths
+        .iter()
+        .try_fold(usize::from(dimensions > 0), |n, l| n.checked_mul(*l))
+        .ok_or(BinaryDecodeError::Format)?;
     // Each element takes at least four bytes, so a false count is rejected before allocating.
     if total > rest.len() / 4 {
         return Err(BinaryDecodeError::Format);
@@ -280,8 +371,9 @@ fn list(value: &[u8], element: u32, encoding: ClientEncoding) -> Result<ArrayRef
             elements.push(new_null_array(&data_type, 1));
             continue;
         }
-        let (bytes, after) =
-            tail.split_at_checked(usize::try_from(length).map_err(|_| BinaryDecodeError::Format)?).ok_or(BinaryDecodeError::Format)?;
+        let (bytes, after) = tail
+            .split_at_checked(usize::try_from(length).map_err(|_| BinaryDecodeError::Format)?)
+            .ok_or(BinaryDecodeError::Format)?;
         rest = after;
         elements.push(convert(binary(bytes, element, encoding)?, &data_type)?);
     }
@@ -289,7 +381,11 @@ fn list(value: &[u8], element: u32, encoding: ClientEncoding) -> Result<ArrayRef
         return Err(BinaryDecodeError::Format);
     }
     let parts: Vec<&dyn Array> = elements.iter().map(|e| e.as_ref()).collect();
-    let mut values = if parts.is_empty() { new_empty_array(&data_type) } else { arrow::compute::concat(&parts)? };
+    let mut values = if parts.is_empty() {
+        new_empty_array(&data_type)
+    } else {
+        arrow::compute::concat(&parts)?
+    };
     for length in lengths.iter().skip(1).rev() {
         let rows = if *length == 0 { 0 } else { values.len() / length };
         values = nest(values, std::iter::repeat_n(*length, rows))?;
@@ -340,7 +436,9 @@ mod tests {
             let data_type = parse_name(type_name).unwrap();
             let array = parse_column(&data_type, &[Some(text)]).unwrap();
             let mut bytes = Vec::new();
-            ColumnEncoder::new(array.as_ref(), WireFormat::Binary, Default::default()).write(0, &mut bytes).unwrap();
+            ColumnEncoder::new(array.as_ref(), WireFormat::Binary, Default::default())
+                .write(0, &mut bytes)
+                .unwrap();
             let oid = sql_types::oid(&data_type);
             let bind = BindMessage {
                 parameter_formats: vec![1],
@@ -357,8 +455,12 @@ mod tests {
                     parameters: vec![Some(Bytes::from(bytes[4..4 + cut].to_vec()))],
                     ..BindMessage::default()
                 };
-                let result = decode(&bind, &[oid], std::slice::from_ref(&data_type), Default::default());
-                assert!(result.is_err() || matches!(type_name, "text" | "bytea" | "numeric(38,6)"), "{type_name} cut at {cut}");
+                let result =
+                    decode(&bind, &[oid], std::slice::from_ref(&data_type), Default::default());
+                assert!(
+                    result.is_err() || matches!(type_name, "text" | "bytea" | "numeric(38,6)"),
+                    "{type_name} cut at {cut}"
+                );
             }
         }
     }
@@ -372,16 +474,29 @@ mod tests {
         };
         let oids = wire_oids(&[23], &[DataType::Int64]);
         assert_eq!(oids, [23]);
-        let value = decode(&bind(1, &[0, 0, 0, 7]), &oids, &[DataType::Int64], Default::default()).unwrap();
+        let value =
+            decode(&bind(1, &[0, 0, 0, 7]), &oids, &[DataType::Int64], Default::default()).unwrap();
         assert_eq!(value[0].as_primitive::<Int64Type>().value(0), 7);
-        let error = decode(&bind(0, b"x"), &oids, &[DataType::Int64], Default::default()).unwrap_err();
+        let error =
+            decode(&bind(0, b"x"), &oids, &[DataType::Int64], Default::default()).unwrap_err();
         assert_eq!(error.message(), "invalid input syntax for type integer: \"x\"");
-        let value = decode(&bind(0, b"2.345"), &[PG_NUMERIC.oid], &[DataType::Decimal128(10, 3)], Default::default()).unwrap();
+        let value = decode(
+            &bind(0, b"2.345"),
+            &[PG_NUMERIC.oid],
+            &[DataType::Decimal128(10, 3)],
+            Default::default(),
+        )
+        .unwrap();
         assert_eq!(TextColumn::new(value[0].as_ref()).text(0), "2.345");
         assert_eq!(
-            decode(&bind(1, b"12"), &[20], &[DataType::Int64], Default::default()).unwrap_err().sqlstate(),
+            decode(&bind(1, b"12"), &[20], &[DataType::Int64], Default::default())
+                .unwrap_err()
+                .sqlstate(),
             SqlState::INVALID_BINARY
         );
-        assert_eq!(decode(&bind(0, b"1"), &[], &[], Default::default()).unwrap_err().sqlstate(), SqlState::PROTOCOL_VIOLATION);
+        assert_eq!(
+            decode(&bind(0, b"1"), &[], &[], Default::default()).unwrap_err().sqlstate(),
+            SqlState::PROTOCOL_VIOLATION
+        );
     }
 }

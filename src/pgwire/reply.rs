@@ -148,11 +148,15 @@ impl ReplyBuffer {
                 let told = WireColumn::of(field);
                 let (table, column) = told.map_or((0, 0), |t| (t.table, t.column));
                 let type_oid = told.and_then(|t| t.type_oid).unwrap_or_else(|| stored.oid());
-                let modifier = told.and_then(|t| t.modifier.or(t.type_oid.map(|_| -1))).unwrap_or_else(|| stored.modifier());
+                let modifier = told
+                    .and_then(|t| t.modifier.or(t.type_oid.map(|_| -1)))
+                    .unwrap_or_else(|| stored.modifier());
                 b.extend_from_slice(&table.to_be_bytes());
                 b.extend_from_slice(&column.to_be_bytes());
                 b.extend_from_slice(&type_oid.to_be_bytes());
-                b.extend_from_slice(&told.and_then(|t| t.length).unwrap_or_else(|| stored.length()).to_be_bytes());
+                b.extend_from_slice(
+                    &told.and_then(|t| t.length).unwrap_or_else(|| stored.length()).to_be_bytes(),
+                );
                 b.extend_from_slice(&modifier.to_be_bytes());
                 b.extend_from_slice(&(format(i) as u16).to_be_bytes());
             }
@@ -223,7 +227,12 @@ impl ReplyBuffer {
             NoticeSeverity::Notice => "NOTICE",
             NoticeSeverity::Warning => "WARNING",
         };
-        let fields = [(b'S', Some(severity)), (b'V', Some(severity)), (b'C', Some(notice.sqlstate)), (b'M', Some(&*notice.message))];
+        let fields = [
+            (b'S', Some(severity)),
+            (b'V', Some(severity)),
+            (b'C', Some(notice.sqlstate)),
+            (b'M', Some(&*notice.message)),
+        ];
         self.fields(b'N', &fields);
     }
 

@@ -40,7 +40,11 @@ impl PgwireServer {
 
 /// Listens on an address (`127.0.0.1:4566`) and serves Postgres clients until `shutdown` completes; then idle clients are told (57P01), statements end,
 /// and after some seconds the rest is cut off. Error: the address cannot be listened on.
-pub fn serve<'a>(address: &'a str, frontend: Frontend, shutdown: BoxFuture<'static, ()>) -> BoxFuture<'a, Result<PgwireServer>> {
+pub fn serve<'a>(
+    address: &'a str,
+    frontend: Frontend,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'a, Result<PgwireServer>> {
     Box::pin(serve_sessions(address, frontend, shutdown))
 }
 
@@ -51,14 +55,22 @@ pub(crate) async fn serve_sessions<E: SessionFactory>(
 ) -> Result<PgwireServer> {
     let listener = TcpListener::bind(address).await.and_then(|l| Ok((l.local_addr()?, l)));
     let (address, listener) = listener.map_err(|e| {
-        Error::new(ErrorKind::Unavailable, SqlState::IO_ERROR, format!("cannot listen on {address} for Postgres clients: {e}"))
-            .with_hint("Is another server running? Choose another address with --pg-listen.")
+        Error::new(
+            ErrorKind::Unavailable,
+            SqlState::IO_ERROR,
+            format!("cannot listen on {address} for Postgres clients: {e}"),
+        )
+        .with_hint("Is another server running? Choose another address with --pg-listen.")
     })?;
     let task = spawn::task("pgwire accept", accept(listener, engine, shutdown));
     Ok(PgwireServer { address, task })
 }
 
-async fn accept<E: SessionFactory>(listener: TcpListener, engine: E, shutdown: impl Future<Output = ()> + Send + 'static) {
+async fn accept<E: SessionFactory>(
+    listener: TcpListener,
+    engine: E,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) {
     let (stop, stopped) = watch::channel(false);
     let capacity = engine.max_sessions() + SPARE_CONNECTIONS;
     let room = Arc::new(Semaphore::new(capacity));
@@ -78,7 +90,8 @@ async fn accept<E: SessionFactory>(listener: TcpListener, engine: E, shutdown: i
         };
         metrics::counter!("eddyline_connections_total", "protocol" => "pg").increment(1);
         let Ok(permit) = room.clone().try_acquire_owned() else {
-            metrics::counter!("eddyline_connections_refused_total", "protocol" => "pg").increment(1);
+            metrics::counter!("eddyline_connections_refused_total", "protocol" => "pg")
+                .increment(1);
             connection::refuse(stream).await;
             continue;
         };

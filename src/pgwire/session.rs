@@ -6,8 +6,9 @@ use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_session::scram::ScramExchange;
 use eddyline_session::tls::ServerTls;
 use eddyline_session::{
-    CancelKey, ClientMemoryAccount, ClientMemoryBudget, ClientProtocol, CopyIn, Frontend, LoginPermit, PreparedStatement, RowStream,
-    Session, SessionInbox, SessionOptions, SessionStatement, StatementOutcome, SuspendedStatement, TimeLimit, TransactionStatus,
+    CancelKey, ClientMemoryAccount, ClientMemoryBudget, ClientProtocol, CopyIn, Frontend,
+    LoginPermit, PreparedStatement, RowStream, Session, SessionInbox, SessionOptions,
+    SessionStatement, StatementOutcome, SuspendedStatement, TimeLimit, TransactionStatus,
 };
 use eddyline_types::{Error, Result, SqlState};
 use std::future::Future;
@@ -88,13 +89,24 @@ pub trait WireSession: Send + 'static {
         statement: &Self::Statement,
         hints: &[Option<DataType>],
     ) -> impl Future<Output = Result<Arc<Self::Prepared>>> + Send;
-    fn execute(&mut self, prepared: &Self::Prepared, parameters: &[ArrayRef]) -> impl Future<Output = Result<StatementOutcome>> + Send;
+    fn execute(
+        &mut self,
+        prepared: &Self::Prepared,
+        parameters: &[ArrayRef],
+    ) -> impl Future<Output = Result<StatementOutcome>> + Send;
     /// Runs a simple query by a cached plan, if there is one.
-    fn execute_cached(&mut self, _sql: &str) -> impl Future<Output = Option<Result<StatementOutcome>>> + Send {
+    fn execute_cached(
+        &mut self,
+        _sql: &str,
+    ) -> impl Future<Output = Option<Result<StatementOutcome>>> + Send {
         async { None }
     }
     /// The cached result of parsing and binding a text.
-    fn cached_statement(&mut self, _sql: &str, _hints: &[Option<DataType>]) -> Option<Arc<Self::Prepared>> {
+    fn cached_statement(
+        &mut self,
+        _sql: &str,
+        _hints: &[Option<DataType>],
+    ) -> Option<Arc<Self::Prepared>> {
         None
     }
     /// Suspends the statement whose rows were being sent.
@@ -128,7 +140,11 @@ pub trait WireSession: Send + 'static {
     /// Names and types of the columns that a COPY FROM STDIN is sent.
     fn copy_columns(&self, copy: &CopyIn) -> Result<Vec<(String, DataType)>>;
     /// Writes the rows of a COPY FROM STDIN; gives their number.
-    fn copy_in(&mut self, copy: &CopyIn, rows: eddyline_session::CopyRows) -> impl Future<Output = Result<u64>> + Send;
+    fn copy_in(
+        &mut self,
+        copy: &CopyIn,
+        rows: eddyline_session::CopyRows,
+    ) -> impl Future<Output = Result<u64>> + Send;
 }
 
 /// Parameter and result types of a prepared statement.
@@ -227,11 +243,19 @@ impl WireSession for Session {
         Session::end_text(self).await
     }
 
-    async fn prepare(&mut self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<Arc<PreparedStatement>> {
+    async fn prepare(
+        &mut self,
+        statement: &SessionStatement,
+        hints: &[Option<DataType>],
+    ) -> Result<Arc<PreparedStatement>> {
         Session::prepare(self, statement, hints).await
     }
 
-    async fn execute(&mut self, prepared: &PreparedStatement, parameters: &[ArrayRef]) -> Result<StatementOutcome> {
+    async fn execute(
+        &mut self,
+        prepared: &PreparedStatement,
+        parameters: &[ArrayRef],
+    ) -> Result<StatementOutcome> {
         Session::execute(self, prepared, parameters).await
     }
 
@@ -240,7 +264,11 @@ impl WireSession for Session {
         Some(self.execute_text(sql.trim().trim_end_matches(';'), &prepared, &parameters).await)
     }
 
-    fn cached_statement(&mut self, sql: &str, hints: &[Option<DataType>]) -> Option<Arc<PreparedStatement>> {
+    fn cached_statement(
+        &mut self,
+        sql: &str,
+        hints: &[Option<DataType>],
+    ) -> Option<Arc<PreparedStatement>> {
         Session::cached_statement(self, sql, hints)
     }
 
@@ -287,9 +315,19 @@ impl WireSession for Session {
 
     fn copy_columns(&self, copy: &CopyIn) -> Result<Vec<(String, DataType)>> {
         let catalog = self.catalog();
-        let dropped = || Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently");
+        let dropped =
+            || Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently");
         let relation = catalog.relations.get(&copy.relation).ok_or_else(dropped)?;
-        copy.columns.iter().map(|c| relation.columns.get(*c).map(|c| (c.name.clone(), c.data_type.clone())).ok_or_else(dropped)).collect()
+        copy.columns
+            .iter()
+            .map(|c| {
+                relation
+                    .columns
+                    .get(*c)
+                    .map(|c| (c.name.clone(), c.data_type.clone()))
+                    .ok_or_else(dropped)
+            })
+            .collect()
     }
 
     async fn copy_in(&mut self, copy: &CopyIn, rows: eddyline_session::CopyRows) -> Result<u64> {

@@ -26,9 +26,18 @@ pub(crate) enum SocketWriter {
 }
 
 /// Upgrades both halves to TLS.
-pub(crate) async fn secure(reader: &mut SocketReader, writer: &mut SocketWriter, config: Arc<ServerConfig>) -> io::Result<()> {
-    let halves = (std::mem::replace(reader, SocketReader::None), std::mem::replace(writer, SocketWriter::None));
-    let (SocketReader::Plain(read), SocketWriter::Plain(write)) = halves else { return Err(io::ErrorKind::NotConnected.into()) };
+pub(crate) async fn secure(
+    reader: &mut SocketReader,
+    writer: &mut SocketWriter,
+    config: Arc<ServerConfig>,
+) -> io::Result<()> {
+    let halves = (
+        std::mem::replace(reader, SocketReader::None),
+        std::mem::replace(writer, SocketWriter::None),
+    );
+    let (SocketReader::Plain(read), SocketWriter::Plain(write)) = halves else {
+        return Err(io::ErrorKind::NotConnected.into());
+    };
     let stream = read.reunite(write).map_err(io::Error::other)?;
     let (read, write) = tokio::io::split(TlsAcceptor::from(config).accept(stream).await?);
     (*reader, *writer) = (SocketReader::Tls(read), SocketWriter::Tls(write));
@@ -36,7 +45,11 @@ pub(crate) async fn secure(reader: &mut SocketReader, writer: &mut SocketWriter,
 }
 
 impl AsyncRead for SocketReader {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             SocketReader::Plain(half) => Pin::new(half).poll_read(cx, buffer),
             SocketReader::Tls(half) => Pin::new(half).poll_read(cx, buffer),
@@ -46,7 +59,11 @@ impl AsyncRead for SocketReader {
 }
 
 impl AsyncWrite for SocketWriter {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             SocketWriter::Plain(half) => Pin::new(half).poll_write(cx, bytes),
             SocketWriter::Tls(half) => Pin::new(half).poll_write(cx, bytes),

@@ -10,7 +10,9 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use bytes::BytesMut;
 use eddyline_env::clock;
-use eddyline_session::{ClientMemoryAccount, CopyOptions, MemoryCharge, RowStream, SessionInbox, TimeLimit};
+use eddyline_session::{
+    ClientMemoryAccount, CopyOptions, MemoryCharge, RowStream, SessionInbox, TimeLimit,
+};
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::{FutureExt, StreamExt};
@@ -81,17 +83,24 @@ impl ReceiveBuffer {
     async fn charge_memory(&mut self) -> Result<(), Disconnect> {
         let bytes = self.buffer.len();
         match &mut self.held {
-            Some(held) if bytes > UNCHARGED_BYTES && 2 * bytes > held.bytes() => {
-                held.resize_or_wait((2 * bytes).next_power_of_two()).await.map_err(Disconnect::Fatal)
+            Some(held) if bytes > UNCHARGED_BYTES && 2 * bytes > held.bytes() => held
+                .resize_or_wait((2 * bytes).next_power_of_two())
+                .await
+                .map_err(Disconnect::Fatal),
+            None if bytes > MAX_AUTH_BYTES => {
+                Err(Disconnect::Fatal(message::violation("invalid message length")))
             }
-            None if bytes > MAX_AUTH_BYTES => Err(Disconnect::Fatal(message::violation("invalid message length"))),
             _ => Ok(()),
         }
     }
 
     fn may_read_ahead(&mut self) -> bool {
         let bytes = self.buffer.len();
-        bytes <= UNCHARGED_BYTES || self.held.as_mut().is_some_and(|held| held.resize(held.bytes().max(2 * bytes)).is_ok())
+        bytes <= UNCHARGED_BYTES
+            || self
+                .held
+                .as_mut()
+                .is_some_and(|held| held.resize(held.bytes().max(2 * bytes)).is_ok())
     }
 
     /// Waits until the client disconnects, buffering pipelined input up to a limit.
@@ -121,7 +130,11 @@ pub(crate) struct WireStream {
 impl WireStream {
     pub fn new(stream: TcpStream, shutdown: watch::Receiver<bool>) -> Self {
         let (half, output) = stream.into_split();
-        let input = ReceiveBuffer { half: SocketReader::Plain(half), buffer: BytesMut::with_capacity(8 << 10), held: None };
+        let input = ReceiveBuffer {
+            half: SocketReader::Plain(half),
+            buffer: BytesMut::with_capacity(8 << 10),
+            held: None,
+        };
         WireStream {
             input,
             output: SocketWriter::Plain(output),
@@ -150,7 +163,9 @@ impl WireStream {
     pub async fn secure(&mut self, config: Arc<ServerConfig>) -> Result<(), Disconnect> {
         if !self.input.buffer.is_empty() {
             // A man in the middle may have injected these bytes.
-            return Err(Disconnect::Fatal(message::violation("received unencrypted data after SSL request")));
+            return Err(Disconnect::Fatal(message::violation(
+                "received unencrypted data after SSL request",
+            )));
         }
         socket::secure(&mut self.input.half, &mut self.output, config).await.map_err(|error| {
             tracing::info!(%error, "closing Postgres connection: TLS handshake failed");
@@ -178,7 +193,10 @@ impl WireStream {
         self.replies.clear();
         // TLS may hold the last bytes back.
         if matches!(self.output, SocketWriter::Tls(_))
-            && !matches!(clock::timeout(WRITE_STALL_TIMEOUT, self.output.flush()).await, Some(Ok(())))
+            && !matches!(
+                clock::timeout(WRITE_STALL_TIMEOUT, self.output.flush()).await,
+                Some(Ok(()))
+            )
         {
             return Err(Disconnect::Closed);
         }
@@ -205,7 +223,11 @@ impl WireStream {
     /// Passes notifications on, or ends a connection that was terminated.
     pub fn read_inbox(&mut self) -> Result<(), Disconnect> {
         for notification in self.inbox.take(self.is_idle).map_err(Disconnect::Fatal)? {
-            self.replies.notification(notification.sender, &notification.channel, &notification.payload);
+            self.replies.notification(
+                notification.sender,
+                &notification.channel,
+                &notification.payload,
+            );
         }
         Ok(())
     }
@@ -235,7 +257,10 @@ impl WireStream {
     }
 
     /// Reads the next message. `limit` is the idle timeout; shutdown also ends the wait.
-    pub async fn next(&mut self, limit: Option<TimeLimit>) -> Result<Result<FrontendMessage, (u8, Error)>, Disconnect> {
+    pub async fn next(
+        &mut self,
+        limit: Option<TimeLimit>,
+    ) -> Result<Result<FrontendMessage, (u8, Error)>, Disconnect> {
         let mut passed = std::pin::pin!(limit_passed(limit));
         self.input.next_message();
         loop {
@@ -303,12 +328,20 @@ impl WireStream {
     }
 
     /// Sends the rows of a COPY TO STDOUT.
-    pub async fn copy_out(&mut self, options: &CopyOptions, schema: &SchemaRef, rows: &mut PortalRows) -> Result<Result<()>, Disconnect> {
+    pub async fn copy_out(
+        &mut self,
+        options: &CopyOptions,
+        schema: &SchemaRef,
+        rows: &mut PortalRows,
+    ) -> Result<Result<()>, Disconnect> {
         let mut writer = match CopyLineWriter::new(options, schema) {
             Ok(writer) => writer,
             Err(e) => return Ok(Err(e)),
         };
-        let (text_settings, encoding) = (self.replies.text_settings, options.encoding.unwrap_or(self.replies.text_settings.encoding));
+        let (text_settings, encoding) = (
+            self.replies.text_settings,
+            options.encoding.unwrap_or(self.replies.text_settings.encoding),
+        );
         self.replies.copy_response(b'H', schema.fields().len(), options.binary);
         // The signature comes with the first row, as clients expect it.
         let mut signed = !options.binary;
@@ -327,12 +360,18 @@ impl WireStream {
             return Ok(Err(e));
         }
         while let Some(batch) = self.watch(rows.stream.next()).await? {
-            let arrays = match batch.and_then(|b| b.columns().iter().map(plain).collect::<Result<Vec<_>>>()) {
+            let arrays = match batch
+                .and_then(|b| b.columns().iter().map(plain).collect::<Result<Vec<_>>>())
+            {
                 Ok(arrays) => arrays,
                 Err(e) => return Ok(Err(e)),
             };
-            let columns: Vec<TextColumn<'_>> = arrays.iter().map(|a| TextColumn::new(a.as_ref()).styled(text_settings.style)).collect();
-            let sent = copy_binary::columns(&arrays, text_settings).into_iter().zip(schema.fields());
+            let columns: Vec<TextColumn<'_>> = arrays
+                .iter()
+                .map(|a| TextColumn::new(a.as_ref()).styled(text_settings.style))
+                .collect();
+            let sent =
+                copy_binary::columns(&arrays, text_settings).into_iter().zip(schema.fields());
             let sent = Vec::from_iter(sent.map(|(column, field)| column.of_field(field)));
             let count = arrays.first().map_or(0, |a| a.len());
             for row in 0..count {
@@ -359,10 +398,15 @@ impl WireStream {
             copy_binary::write_trailer(out);
             Ok(())
         };
-        Ok(if options.binary { self.replies.copy_data(trailer) } else { Ok(()) }.map(|()| self.replies.bare(b'c')))
+        Ok(if options.binary { self.replies.copy_data(trailer) } else { Ok(()) }
+            .map(|()| self.replies.bare(b'c')))
     }
 
-    async fn send_batch(&mut self, batch: &RecordBatch, format: impl Fn(usize) -> WireFormat) -> Result<Result<()>, Disconnect> {
+    async fn send_batch(
+        &mut self,
+        batch: &RecordBatch,
+        format: impl Fn(usize) -> WireFormat,
+    ) -> Result<Result<()>, Disconnect> {
         let arrays = match batch.columns().iter().map(plain).collect::<Result<Vec<_>>>() {
             Ok(arrays) => arrays,
             Err(e) => return Ok(Err(e)),
@@ -370,7 +414,10 @@ impl WireStream {
         let columns: Vec<ColumnEncoder<'_>> = arrays
             .iter()
             .enumerate()
-            .map(|(i, a)| ColumnEncoder::new(a.as_ref(), format(i), self.replies.text_settings).of_field(batch.schema_ref().field(i)))
+            .map(|(i, a)| {
+                ColumnEncoder::new(a.as_ref(), format(i), self.replies.text_settings)
+                    .of_field(batch.schema_ref().field(i))
+            })
             .collect();
         for row in 0..batch.num_rows() {
             if let Err(e) = self.replies.data_row(&columns, row) {
@@ -407,7 +454,11 @@ impl PortalRows {
 }
 
 fn shutting_down() -> Error {
-    Error::new(ErrorKind::Unavailable, SqlState::ADMIN_SHUTDOWN, "terminating connection due to administrator command")
+    Error::new(
+        ErrorKind::Unavailable,
+        SqlState::ADMIN_SHUTDOWN,
+        "terminating connection due to administrator command",
+    )
 }
 
 /// Waits for the shutdown of the server.

@@ -69,25 +69,46 @@ pub struct ColumnDef {
     #[serde(deserialize_with = "crate::codec::since::<4, _, _>")]
     pub history: Vec<(ObjectId, Option<String>)>,
     /// Details of the declared type beyond `data_type` and `length`.
-    #[serde(deserialize_with = "crate::codec::since::<12, _, _>", serialize_with = "crate::codec::added_in::<12, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<12, _, _>",
+        serialize_with = "crate::codec::added_in::<12, _, _>"
+    )]
     pub declared: Option<Arc<crate::declared_type::DeclaredType>>,
     /// Set if ADD COLUMN gave existing rows a value: its SQL text, which is empty unless it was a default. Older snapshots read it.
-    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<17, _, _>",
+        serialize_with = "crate::codec::added_in::<17, _, _>"
+    )]
     pub missing_value: Option<String>,
     /// Set instead if ADD COLUMN wrote no rows: see [`crate::initial_default`].
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<19, _, _>",
+        serialize_with = "crate::codec::added_in::<19, _, _>"
+    )]
     pub initial_default: Option<String>,
     /// When a column with an initial default was committed, in Unix milliseconds. Time travel reads NULL before that.
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<19, _, _>",
+        serialize_with = "crate::codec::added_in::<19, _, _>"
+    )]
     pub added_ms: u64,
     /// The built-in type of its values or elements, where the other fields do not imply it. Read it through [`ColumnDef::sql_type`].
-    #[serde(deserialize_with = "crate::codec::since::<20, _, _>", serialize_with = "crate::codec::added_in::<20, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<20, _, _>",
+        serialize_with = "crate::codec::added_in::<20, _, _>"
+    )]
     pub scalar_type: Option<eddyline_types::SqlType>,
     /// In the relation's key, equal values such as `1.0` and `1.00` are one. Columns of earlier releases tell them apart.
-    #[serde(deserialize_with = "crate::codec::since::<21, _, _>", serialize_with = "crate::codec::added_in::<21, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<21, _, _>",
+        serialize_with = "crate::codec::added_in::<21, _, _>"
+    )]
     pub has_canonical_keys: bool,
     /// The domain of its values or elements. The other fields describe the base type.
-    #[serde(deserialize_with = "crate::codec::since::<22, _, _>", serialize_with = "crate::codec::added_in::<22, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<22, _, _>",
+        serialize_with = "crate::codec::added_in::<22, _, _>"
+    )]
     pub domain: Option<Arc<crate::domain_type::DomainType>>,
 }
 
@@ -174,7 +195,10 @@ pub struct IndexDef {
     /// Positions of the columns that it is ordered by; none in an expression index or a partial one.
     pub columns: Vec<usize>,
     /// Expressions, a predicate, uniqueness.
-    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<15, _, _>",
+        serialize_with = "crate::codec::added_in::<15, _, _>"
+    )]
     pub details: IndexDetails,
 }
 
@@ -213,13 +237,19 @@ impl RelationKind {
     /// The privileges that apply to relations of this kind.
     pub fn privileges(self) -> &'static [Privilege] {
         match self {
-            RelationKind::Table | RelationKind::View | RelationKind::MaterializedView | RelationKind::Source => {
+            RelationKind::Table
+            | RelationKind::View
+            | RelationKind::MaterializedView
+            | RelationKind::Source => {
                 &[Privilege::Select, Privilege::Insert, Privilege::Update, Privilege::Delete]
             }
             RelationKind::Sequence => &[Privilege::Select, Privilege::Update, Privilege::Usage],
             RelationKind::Function => &[Privilege::Execute],
             // Only the owner can use these.
-            RelationKind::Sink | RelationKind::Index | RelationKind::Subscription | RelationKind::Type => &[],
+            RelationKind::Sink
+            | RelationKind::Index
+            | RelationKind::Subscription
+            | RelationKind::Type => &[],
         }
     }
 }
@@ -243,7 +273,10 @@ pub struct ConnectorSpec {
     #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
     pub key: Vec<usize>,
     /// The relation has a watermark: its readers report each split's progress, also while nothing arrives.
-    #[serde(deserialize_with = "crate::codec::since::<13, _, _>", serialize_with = "crate::codec::added_in::<13, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<13, _, _>",
+        serialize_with = "crate::codec::added_in::<13, _, _>"
+    )]
     pub has_watermark: bool,
 }
 
@@ -336,16 +369,28 @@ pub struct Relation {
     #[serde(deserialize_with = "crate::codec::since::<10, _, _>")]
     pub subscription: Option<Subscription>,
     /// Release 7d7718c created it, and it still has that release's column types and plan.
-    #[serde(deserialize_with = "crate::codec_1::needs_migration", serialize_with = "crate::codec::added_in::<11, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec_1::needs_migration",
+        serialize_with = "crate::codec::added_in::<11, _, _>"
+    )]
     pub needs_migration: bool,
     /// Its watermarks and retention period.
-    #[serde(deserialize_with = "crate::codec::since::<13, _, _>", serialize_with = "crate::codec::added_in::<13, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<13, _, _>",
+        serialize_with = "crate::codec::added_in::<13, _, _>"
+    )]
     pub time: crate::plan::EventTime,
     /// A table's constraints.
-    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<15, _, _>",
+        serialize_with = "crate::codec::added_in::<15, _, _>"
+    )]
     pub rules: TableConstraints,
     /// What the names in `query` refer to. Read it with [`Catalog::inputs_of`].
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<19, _, _>",
+        serialize_with = "crate::codec::added_in::<19, _, _>"
+    )]
     pub inputs: Vec<BoundInput>,
 }
 
@@ -357,7 +402,12 @@ impl Relation {
 
     /// The columns that have a watermark.
     pub fn watermarked_columns(&self) -> Vec<usize> {
-        self.time.watermark.iter().map(|def| def.column).chain(self.time.derived.iter().copied()).collect()
+        self.time
+            .watermark
+            .iter()
+            .map(|def| def.column)
+            .chain(self.time.derived.iter().copied())
+            .collect()
     }
 
     /// Schema of all columns.
@@ -368,16 +418,28 @@ impl Relation {
     /// Whether it has a job (views and most sources are only names).
     pub fn has_job(&self) -> bool {
         match self.kind {
-            RelationKind::Table | RelationKind::MaterializedView | RelationKind::Sink | RelationKind::Index => true,
+            RelationKind::Table
+            | RelationKind::MaterializedView
+            | RelationKind::Sink
+            | RelationKind::Index => true,
             RelationKind::Source => self.is_cdc(),
-            RelationKind::View | RelationKind::Sequence | RelationKind::Function | RelationKind::Subscription | RelationKind::Type => false,
+            RelationKind::View
+            | RelationKind::Sequence
+            | RelationKind::Function
+            | RelationKind::Subscription
+            | RelationKind::Type => false,
         }
     }
 }
 
 /// Arrow schema of columns.
 pub fn schema_of(columns: &[ColumnDef]) -> SchemaRef {
-    Arc::new(Schema::new(columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect::<Vec<_>>()))
+    Arc::new(Schema::new(
+        columns
+            .iter()
+            .map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable))
+            .collect::<Vec<_>>(),
+    ))
 }
 
 /// The lifecycle state of a job.
@@ -403,7 +465,10 @@ pub struct Job {
     /// Number of shards of its parallel fragments.
     pub parallelism: u32,
     pub graph: Arc<FragmentGraph>,
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<19, _, _>",
+        serialize_with = "crate::codec::added_in::<19, _, _>"
+    )]
     pub options: crate::backfill::JobOptions,
 }
 
@@ -442,30 +507,57 @@ pub struct Catalog {
     #[serde(deserialize_with = "crate::codec::since::<10, _, _>")]
     pub followed: BTreeMap<ObjectId, u64>,
     /// Sources that are applying one transaction over several epochs. Queries and sinks over their tables wait.
-    #[serde(deserialize_with = "crate::codec::since::<14, _, _>", serialize_with = "crate::codec::added_in::<14, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<14, _, _>",
+        serialize_with = "crate::codec::added_in::<14, _, _>"
+    )]
     pub incomplete: BTreeSet<ObjectId>,
     /// Relations of open transactions. Their jobs run, but name lookup skips them.
-    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<15, _, _>",
+        serialize_with = "crate::codec::added_in::<15, _, _>"
+    )]
     pub staged: BTreeMap<ObjectId, StagingOwner>,
     /// By name, without the default one.
-    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<15, _, _>",
+        serialize_with = "crate::codec::added_in::<15, _, _>"
+    )]
     pub databases: BTreeMap<String, DatabaseDef>,
     /// NOTIFY messages that frontends deliver to listening sessions.
-    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<15, _, _>",
+        serialize_with = "crate::codec::added_in::<15, _, _>"
+    )]
     pub notifications: NotificationLog,
     /// The codec version that all nodes read, which decides what new plans may contain. 0 before version 16.
-    #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<16, _, _>",
+        serialize_with = "crate::codec::added_in::<16, _, _>"
+    )]
     pub codec: u8,
     /// The restores in this database's past, oldest first.
-    #[serde(deserialize_with = "crate::codec::since::<18, _, _>", serialize_with = "crate::codec::added_in::<18, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<18, _, _>",
+        serialize_with = "crate::codec::added_in::<18, _, _>"
+    )]
     pub forks: Vec<Arc<crate::timeline::TimelineFork>>,
     /// Replaced tables and materialized views, by their IDs, while statements or change feeds may read them.
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<19, _, _>",
+        serialize_with = "crate::codec::added_in::<19, _, _>"
+    )]
     pub replaced: BTreeMap<ObjectId, Arc<crate::replacement::ReplacedRelation>>,
     /// The newest failures of background jobs.
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<19, _, _>",
+        serialize_with = "crate::codec::added_in::<19, _, _>"
+    )]
     pub failed_jobs: BTreeMap<ObjectId, Arc<crate::backfill::FailedJob>>,
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<19, _, _>",
+        serialize_with = "crate::codec::added_in::<19, _, _>"
+    )]
     pub faults: BTreeMap<ObjectId, crate::fault::RelationFault>,
 }
 
@@ -491,12 +583,18 @@ impl Catalog {
                 '.' if !is_quoted => parts.push(String::new()),
                 _ if is_quoted => parts.last_mut()?.push(ch),
                 _ if ch.is_whitespace()
-                    && (parts.last()?.is_empty() || chars.peek().is_some_and(|next| *next == '.' || next.is_whitespace())) => {}
+                    && (parts.last()?.is_empty()
+                        || chars
+                            .peek()
+                            .is_some_and(|next| *next == '.' || next.is_whitespace())) => {}
                 _ => parts.last_mut()?.extend(ch.to_lowercase()),
             }
         }
         match parts.as_slice() {
-            [name] => search_path.iter().find_map(|schema| self.find(schema, name)).or_else(|| self.find(DEFAULT_SCHEMA, name)),
+            [name] => search_path
+                .iter()
+                .find_map(|schema| self.find(schema, name))
+                .or_else(|| self.find(DEFAULT_SCHEMA, name)),
             [.., schema, name] => self.find(schema, name),
             [] => None,
         }
@@ -504,9 +602,9 @@ impl Catalog {
 
     /// Any relation by name, those being created included: names must be unique among all.
     pub fn find_any(&self, schema_name: &str, name: &str) -> Option<&Arc<Relation>> {
-        self.relations
-            .with_key(RelationKey::name(name))
-            .find(|r| r.name == name && r.schema_name == schema_name && !self.staged.contains_key(&r.id))
+        self.relations.with_key(RelationKey::name(name)).find(|r| {
+            r.name == name && r.schema_name == schema_name && !self.staged.contains_key(&r.id)
+        })
     }
 
     /// Whether readers may see the relation.
@@ -527,7 +625,10 @@ impl Catalog {
     /// The table that holds a relation's rows.
     pub fn rows_table(&self, relation: &Relation) -> Option<&TableDesc> {
         let table = relation.table?;
-        self.jobs.get(&relation.id.into()).and_then(|job| job.graph.table(table)).or_else(|| self.table(table))
+        self.jobs
+            .get(&relation.id.into())
+            .and_then(|job| job.graph.table(table))
+            .or_else(|| self.table(table))
     }
 
     /// A state table of any job. Searches all of them.

@@ -4,7 +4,9 @@
 //! All these jobs are in one domain, and the source lets no barrier pass inside a transaction.
 
 use crate::{Catalog, ColumnDef, ConnectorSpec, Relation};
-use arrow::array::{ArrayRef, AsArray, BooleanBuilder, Int64Builder, LargeBinaryBuilder, RecordBatch};
+use arrow::array::{
+    ArrayRef, AsArray, BooleanBuilder, Int64Builder, LargeBinaryBuilder, RecordBatch,
+};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef};
 use eddyline_types::{ObjectId, Result};
 use serde::{Deserialize, Serialize};
@@ -58,7 +60,9 @@ pub fn table_split(table: ObjectId) -> String {
 impl ConnectorSpec {
     /// Whether it fills a table with change events.
     pub fn has_cdc_events(&self) -> bool {
-        self.options.get(EVENTS).is_some_and(|value| eddyline_types::value_parse::parse_bool(value).unwrap_or(false))
+        self.options
+            .get(EVENTS)
+            .is_some_and(|value| eddyline_types::value_parse::parse_bool(value).unwrap_or(false))
     }
 
     /// Whether it reads the log of a database.
@@ -75,7 +79,10 @@ impl Relation {
 
     /// The source that a captured table is filled by.
     pub fn cdc_source(&self) -> Option<ObjectId> {
-        self.spec.as_ref().filter(|spec| spec.connector == CDC_TABLE).and(self.depends_on.first().copied())
+        self.spec
+            .as_ref()
+            .filter(|spec| spec.connector == CDC_TABLE)
+            .and(self.depends_on.first().copied())
     }
 }
 
@@ -98,9 +105,15 @@ impl Catalog {
 /// An empty packet asks for the sweep: rows that were not seen in the envelope's generation are deleted.
 /// A packet without records says that a snapshot of the whole table begins.
 pub fn stream_columns() -> Vec<ColumnDef> {
-    let columns =
-        [("table", DataType::Int64), ("generation", DataType::Int64), ("is_copying", DataType::Boolean), ("packet", DataType::LargeBinary)];
-    columns.map(|(name, data_type)| ColumnDef { nullable: false, ..ColumnDef::new(name, data_type) }).into()
+    let columns = [
+        ("table", DataType::Int64),
+        ("generation", DataType::Int64),
+        ("is_copying", DataType::Boolean),
+        ("packet", DataType::LargeBinary),
+    ];
+    columns
+        .map(|(name, data_type)| ColumnDef { nullable: false, ..ColumnDef::new(name, data_type) })
+        .into()
 }
 
 /// A packet's target table, and how to apply the packet.
@@ -147,7 +160,8 @@ impl CdcStreamBuilder {
 
     /// Takes the rows and resets the builder.
     pub fn finish(&mut self) -> Result<RecordBatch> {
-        static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| crate::catalog::schema_of(&stream_columns()));
+        static SCHEMA: LazyLock<SchemaRef> =
+            LazyLock::new(|| crate::catalog::schema_of(&stream_columns()));
         let columns: Vec<ArrayRef> = vec![
             Arc::new(self.tables.finish()),
             Arc::new(self.generations.finish()),

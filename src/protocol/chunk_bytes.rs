@@ -23,12 +23,23 @@ pub fn encode(chunk: &Chunk, out: &mut Vec<u8>) -> Result<()> {
             let fields: Vec<_> = schema.fields().iter().cloned().chain([field]).collect();
             let mut columns = chunk.batch().columns().to_vec();
             columns.push(Arc::new(weights.clone()));
-            RecordBatch::try_new(Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone())), columns)?
+            RecordBatch::try_new(
+                Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone())),
+                columns,
+            )?
         }
     };
     let mut writer = StreamWriter::try_new(out, &batch.schema())?;
-    let columns = batch.columns().iter().map(eddyline_types::numeric::compacted).collect::<Result<Vec<_>>>()?;
-    writer.write(&if columns.is_empty() { batch } else { RecordBatch::try_new(batch.schema(), columns)? })?;
+    let columns = batch
+        .columns()
+        .iter()
+        .map(eddyline_types::numeric::compacted)
+        .collect::<Result<Vec<_>>>()?;
+    writer.write(&if columns.is_empty() {
+        batch
+    } else {
+        RecordBatch::try_new(batch.schema(), columns)?
+    })?;
     Ok(writer.finish()?)
 }
 
@@ -60,11 +71,20 @@ pub fn decode(bytes: impl Into<Buffer>) -> Result<Chunk> {
 struct EncodedChanges {
     inserts: Vec<Vec<u8>>,
     changes: Vec<Vec<u8>>,
-    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<15, _, _>",
+        serialize_with = "crate::codec::added_in::<15, _, _>"
+    )]
     generation: Option<u64>,
-    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<17, _, _>",
+        serialize_with = "crate::codec::added_in::<17, _, _>"
+    )]
     watermark: crate::watermark::WatermarkEffect,
-    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<17, _, _>",
+        serialize_with = "crate::codec::added_in::<17, _, _>"
+    )]
     warnings: Vec<crate::ErrorRecord>,
 }
 
@@ -115,18 +135,35 @@ mod tests {
     use arrow::array::{ArrayRef, StringArray};
 
     fn batch(rows: usize) -> RecordBatch {
-        let names = StringArray::from_iter((0..rows).map(|i| (i % 3 > 0).then(|| format!("row {i}"))));
+        let names =
+            StringArray::from_iter((0..rows).map(|i| (i % 3 > 0).then(|| format!("row {i}"))));
         let numbers = Int64Array::from_iter_values(0..rows as i64);
-        RecordBatch::try_from_iter([("name", Arc::new(names) as ArrayRef), ("number", Arc::new(numbers))]).expect("a batch")
+        RecordBatch::try_from_iter([
+            ("name", Arc::new(names) as ArrayRef),
+            ("number", Arc::new(numbers)),
+        ])
+        .expect("a batch")
     }
 
     #[test]
     fn chunks_survive_their_bytes() {
-        let nameless =
-            RecordBatch::try_new_with_options(Arc::new(Schema::empty()), vec![], &RecordBatchOptions::new().with_row_count(Some(5)));
-        for batch in [batch(1000), batch(1), batch(1000).slice(500, 3), nameless.expect("rows without columns")] {
-            let weights = Int64Array::from_iter_values((1..=batch.num_rows() as i64).map(|i| if i % 2 == 0 { -i } else { i }));
-            for chunk in [Chunk::append_only(batch.clone()), Chunk::new(batch, weights).expect("weights")] {
+        let nameless = RecordBatch::try_new_with_options(
+            Arc::new(Schema::empty()),
+            vec![],
+            &RecordBatchOptions::new().with_row_count(Some(5)),
+        );
+        for batch in [
+            batch(1000),
+            batch(1),
+            batch(1000).slice(500, 3),
+            nameless.expect("rows without columns"),
+        ] {
+            let weights = Int64Array::from_iter_values(
+                (1..=batch.num_rows() as i64).map(|i| if i % 2 == 0 { -i } else { i }),
+            );
+            for chunk in
+                [Chunk::append_only(batch.clone()), Chunk::new(batch, weights).expect("weights")]
+            {
                 let mut bytes = vec![];
                 encode(&chunk, &mut bytes).expect("encodes");
                 let read = decode(bytes.clone()).expect("decodes");
@@ -143,6 +180,9 @@ mod tests {
         let changes = DmlChanges::new(vec![Chunk::append_only(batch(3))], vec![]);
         let bytes = encode_changes(&[(ObjectId(7), changes.clone())]).expect("encodes");
         let read = decode_changes(&bytes).expect("decodes");
-        assert_eq!((read.len(), read[0].0, read[0].1.inserts[0].batch()), (1, ObjectId(7), changes.inserts[0].batch()));
+        assert_eq!(
+            (read.len(), read[0].0, read[0].1.inserts[0].batch()),
+            (1, ObjectId(7), changes.inserts[0].batch())
+        );
     }
 }

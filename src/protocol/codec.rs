@@ -62,7 +62,10 @@ pub(crate) fn reading() -> u8 {
 }
 
 /// For `#[serde(serialize_with = "...")]`, beside [`since`]: the field needs version `FIRST` unless it has its default value.
-pub fn added_in<const FIRST: u8, T, S>(value: &T, serializer: S) -> std::result::Result<S::Ok, S::Error>
+pub fn added_in<const FIRST: u8, T, S>(
+    value: &T,
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error>
 where
     T: Serialize + Default + PartialEq,
     S: Serializer,
@@ -75,13 +78,18 @@ where
 }
 
 /// For `#[serde(serialize_with = "...")]` in a variant that was not there before version `FIRST`.
-pub fn needs<const FIRST: u8, T: Serialize, S: Serializer>(value: &T, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+pub fn needs<const FIRST: u8, T: Serialize, S: Serializer>(
+    value: &T,
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
     WRITING.set(WRITING.get().max(FIRST));
     value.serialize(serializer)
 }
 
 /// The same on a variant without fields.
-pub fn variant<const FIRST: u8, S: Serializer>(serializer: S) -> std::result::Result<S::Ok, S::Error> {
+pub fn variant<const FIRST: u8, S: Serializer>(
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
     needs::<FIRST, _, _>(&(), serializer)
 }
 
@@ -90,24 +98,37 @@ fn require_type(of: &DataType) {
         WRITING.set(WRITING.get().max(PROCEDURAL_FUNCTIONS));
     }
     if sql_types::is_extended(of) {
-        WRITING.set(WRITING.get().max(if has_leaf(of, &is_text_search) { TEXT_SEARCH } else { EXTENDED_TYPES }));
+        WRITING.set(WRITING.get().max(if has_leaf(of, &is_text_search) {
+            TEXT_SEARCH
+        } else {
+            EXTENDED_TYPES
+        }));
     }
 }
 
 /// For `#[serde(serialize_with = "...")]`: a type, which may need [`EXTENDED_TYPES`] or a later version.
-pub fn data_type<S: Serializer>(of: &DataType, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+pub fn data_type<S: Serializer>(
+    of: &DataType,
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
     require_type(of);
     of.serialize(serializer)
 }
 
 /// The same for several types.
-pub fn named_types<S: Serializer>(all: &[(String, DataType)], serializer: S) -> std::result::Result<S::Ok, S::Error> {
+pub fn named_types<S: Serializer>(
+    all: &[(String, DataType)],
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
     all.iter().for_each(|(_, of)| require_type(of));
     all.serialize(serializer)
 }
 
 /// The same for an encoded expression, whose first byte is its own version.
-pub fn expression<S: Serializer>(bytes: &[u8], serializer: S) -> std::result::Result<S::Ok, S::Error> {
+pub fn expression<S: Serializer>(
+    bytes: &[u8],
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
     match bytes.first() {
         None | Some(..2) => bytes.serialize(serializer),
         Some(2) => needs::<EXTENDED_TYPES, _, _>(&bytes, serializer),
@@ -120,7 +141,8 @@ pub fn expression<S: Serializer>(bytes: &[u8], serializer: S) -> std::result::Re
 pub fn unreadable(what: impl std::fmt::Display, reason: impl std::fmt::Display) -> Error {
     let reason = reason.to_string();
     if reason.contains(NEWER) {
-        return Error::corruption(format!("{what} cannot be read: {reason}")).with_hint("Run that release or a later one.");
+        return Error::corruption(format!("{what} cannot be read: {reason}"))
+            .with_hint("Run that release or a later one.");
     }
     Error::corruption(format!("{what} is damaged: {reason}"))
 }
@@ -168,7 +190,11 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     match *version {
         0 => return Err(Error::corruption("record has version 0")),
         1..=VERSION => {}
-        _ => return Err(Error::corruption(format!("a record {NEWER} (codec version {version}; this release reads up to {VERSION})"))),
+        _ => {
+            return Err(Error::corruption(format!(
+                "a record {NEWER} (codec version {version}; this release reads up to {VERSION})"
+            )));
+        }
     }
     READING.set(*version);
     let decoded = bincode::serde::borrow_decode_from_slice(rest, bincode::config::standard());
@@ -200,13 +226,17 @@ mod tests {
 
     #[test]
     fn what_an_older_version_wrote_has_defaults_for_new_fields() {
-        let before = vec![Before { name: "a".into(), next: 7 }, Before { name: "b".into(), next: 8 }];
+        let before =
+            vec![Before { name: "a".into(), next: 7 }, Before { name: "b".into(), next: 8 }];
         let mut bytes = encode(&before).expect("encodes");
         bytes[0] = 2;
         let now: Vec<Now> = decode(&bytes).expect("the older version is read");
         assert_eq!(now[1], Now { name: "b".into(), next: 8, length: None });
         let new = vec![Now { name: "c".into(), next: 9, length: Some(3) }];
-        assert_eq!(decode::<Vec<Now>>(&encode(&new).expect("encodes")).expect("this version is read"), new);
+        assert_eq!(
+            decode::<Vec<Now>>(&encode(&new).expect("encodes")).expect("this version is read"),
+            new
+        );
     }
 
     #[test]
@@ -221,7 +251,10 @@ mod tests {
     #[test]
     fn a_higher_version_is_newer_and_not_damaged() {
         let message = |bytes: &[u8]| unreadable("it", decode::<u8>(bytes).unwrap_err()).to_string();
-        assert!(message(&[VERSION + 1, 0]).contains("newer release") && !message(&[VERSION + 1, 0]).contains("damaged"));
+        assert!(
+            message(&[VERSION + 1, 0]).contains("newer release")
+                && !message(&[VERSION + 1, 0]).contains("damaged")
+        );
         assert!(message(&[0, 0]).contains("damaged"));
     }
 }

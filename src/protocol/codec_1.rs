@@ -34,11 +34,15 @@ pub(crate) fn head<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Fragmen
         HeadV1::Dml(relation) => FragmentHead::Dml { relation },
         HeadV1::Receive(edges) => FragmentHead::Receive { edges },
         HeadV1::Join(join) => FragmentHead::Join(join),
-        HeadV1::Backfill(edge, upstream, table, columns, progress) => FragmentHead::Backfill { edge, upstream, table, columns, progress },
+        HeadV1::Backfill(edge, upstream, table, columns, progress) => {
+            FragmentHead::Backfill { edge, upstream, table, columns, progress }
+        }
     })
 }
 
-pub(crate) fn node_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OperatorKind, D::Error> {
+pub(crate) fn node_kind<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<OperatorKind, D::Error> {
     if reading() > 1 {
         return OperatorKind::deserialize(deserializer);
     }
@@ -56,6 +60,8 @@ pub(crate) fn node_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Op
 }
 
 /// See [`crate::Relation::needs_migration`]. The flag is stored, because a snapshot may be written before the migration commits.
-pub(crate) fn needs_migration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+pub(crate) fn needs_migration<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<bool, D::Error> {
     if reading() == 1 { Ok(true) } else { since::<11, _, _>(deserializer) }
 }

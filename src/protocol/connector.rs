@@ -49,7 +49,12 @@ pub mod action {
     pub fn also_kept(action: i64) -> Option<(impl Iterator<Item = usize>, bool)> {
         let bits = (action < MOVE && action != TRUNCATE).then(|| (MOVE - action) as u64)?;
         let first = (bits >> 1 >> KEPT_GROUP) as usize * KEPT_GROUP;
-        Some(((0..KEPT_GROUP).filter(move |bit| bits >> 1 >> bit & 1 == 1).map(move |bit| first + bit), bits & 1 == 1))
+        Some((
+            (0..KEPT_GROUP)
+                .filter(move |bit| bits >> 1 >> bit & 1 == 1)
+                .map(move |bit| first + bit),
+            bits & 1 == 1,
+        ))
     }
 
     /// The inverse of [`keeping`].
@@ -75,13 +80,18 @@ impl Relation {
 impl ConnectorSpec {
     /// The table that a sink writes into, and its columns in the order of the sink's.
     pub fn target_table(&self) -> Option<(ObjectId, Vec<usize>)> {
-        let [id, columns] = TABLE_OPTIONS.map(|name| self.options.get(name).filter(|_| self.connector == TABLE_SINK));
-        Some((ObjectId(id?.parse().ok()?), columns?.split(',').map(|at| at.parse().ok()).collect::<Option<_>>()?))
+        let [id, columns] = TABLE_OPTIONS
+            .map(|name| self.options.get(name).filter(|_| self.connector == TABLE_SINK));
+        Some((
+            ObjectId(id?.parse().ok()?),
+            columns?.split(',').map(|at| at.parse().ok()).collect::<Option<_>>()?,
+        ))
     }
 
     /// Whether a sink writes into a table, here or in another database.
     pub fn writes_table(&self) -> bool {
-        ["postgres", "mysql", "jdbc", "clickhouse", ICEBERG, TABLE_SINK].contains(&self.connector.as_str())
+        ["postgres", "mysql", "jdbc", "clickhouse", ICEBERG, TABLE_SINK]
+            .contains(&self.connector.as_str())
     }
 
     /// Whether a sink takes `type` in place of FORMAT, and upserts by default if it has a `primary_key`.
@@ -96,7 +106,10 @@ impl ConnectorSpec {
 
     /// Whether a source acknowledges its messages, after which the broker cannot deliver them again.
     pub fn acknowledges(&self) -> bool {
-        let has_policy = self.options.get("consumer.ack_policy").is_some_and(|policy| !policy.eq_ignore_ascii_case("none"));
+        let has_policy = self
+            .options
+            .get("consumer.ack_policy")
+            .is_some_and(|policy| !policy.eq_ignore_ascii_case("none"));
         self.connector == "mqtt" || self.connector == "nats" && has_policy
     }
 
@@ -104,9 +117,13 @@ impl ConnectorSpec {
     pub fn required_codec(&self) -> u8 {
         match self.connector.as_str() {
             ICEBERG => crate::codec::PREFIX_DISTRIBUTION,
-            crate::cdc::MONGODB_CDC | "nats" | "mqtt" | "kinesis" | "clickhouse" | "opensearch" | "elasticsearch" => {
-                crate::codec::PROCEDURAL_FUNCTIONS
-            }
+            crate::cdc::MONGODB_CDC
+            | "nats"
+            | "mqtt"
+            | "kinesis"
+            | "clickhouse"
+            | "opensearch"
+            | "elasticsearch" => crate::codec::PROCEDURAL_FUNCTIONS,
             _ => 0,
         }
     }
@@ -118,7 +135,9 @@ impl ConnectorSpec {
 
     /// Whether a source deletes by repeating whole rows with the weight -1, which needs no key.
     pub fn retracts(&self) -> bool {
-        self.has_snapshots() && !self.has_watermark && self.options.get("type").is_none_or(|of| of != "append-only")
+        self.has_snapshots()
+            && !self.has_watermark
+            && self.options.get("type").is_none_or(|of| of != "append-only")
     }
 
     /// Whether rows arrive as requests, so that no shard reads them.
@@ -133,9 +152,18 @@ impl ConnectorSpec {
 
     /// Columns that a change event may leave out as unchanged, with their positions: those whose values can be large.
     pub fn keepable_columns(&self) -> impl Iterator<Item = (usize, &ColumnDef)> {
-        let is_large =
-            |of: &DataType| of.is_nested() || matches!(of, DataType::Utf8 | DataType::Utf8View | DataType::Binary | DataType::LargeBinary);
-        let columns = self.columns.iter().enumerate().filter(move |(at, column)| !self.key.contains(at) && is_large(&column.data_type));
+        let is_large = |of: &DataType| {
+            of.is_nested()
+                || matches!(
+                    of,
+                    DataType::Utf8 | DataType::Utf8View | DataType::Binary | DataType::LargeBinary
+                )
+        };
+        let columns = self
+            .columns
+            .iter()
+            .enumerate()
+            .filter(move |(at, column)| !self.key.contains(at) && is_large(&column.data_type));
         columns.take(action::KEPT_COLUMNS)
     }
 }

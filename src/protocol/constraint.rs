@@ -19,10 +19,16 @@ pub struct TableConstraints {
     pub checks: Vec<CheckConstraint>,
     pub foreign_keys: Vec<ForeignKey>,
     /// DISABLE TRIGGER ALL: writes to the table neither check foreign keys nor run their actions.
-    #[serde(deserialize_with = "crate::codec::since::<22, _, _>", serialize_with = "crate::codec::added_in::<22, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<22, _, _>",
+        serialize_with = "crate::codec::added_in::<22, _, _>"
+    )]
     pub skips_foreign_keys: bool,
     /// DISTRIBUTED BY, as a number of the primary key's first columns.
-    #[serde(deserialize_with = "crate::codec::since::<23, _, _>", serialize_with = "crate::codec::added_in::<23, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<23, _, _>",
+        serialize_with = "crate::codec::added_in::<23, _, _>"
+    )]
     pub distribution: Option<usize>,
 }
 
@@ -177,7 +183,12 @@ pub enum KeyPart {
 impl IndexKey {
     /// An ascending column.
     pub fn of_column(column: usize) -> Self {
-        IndexKey { value: KeyPart::Column(column), is_descending: false, are_nulls_first: false, class: None }
+        IndexKey {
+            value: KeyPart::Column(column),
+            is_descending: false,
+            are_nulls_first: false,
+            class: None,
+        }
     }
 }
 
@@ -217,25 +228,34 @@ impl IndexDef {
         };
         self.keys().iter().any(in_key)
             || self.details.included.contains(&column)
-            || self.details.predicate.as_ref().is_some_and(|predicate| predicate.columns.contains(&column))
+            || self
+                .details
+                .predicate
+                .as_ref()
+                .is_some_and(|predicate| predicate.columns.contains(&column))
     }
 
     /// Whether a foreign key can reference these columns through it.
     pub fn makes_unique(&self, columns: &[usize]) -> bool {
-        let is_immediate = self.details.constraint.is_none_or(|deferral| deferral == Deferral::NotDeferrable);
+        let is_immediate =
+            self.details.constraint.is_none_or(|deferral| deferral == Deferral::NotDeferrable);
         self.details.is_unique && is_immediate && is_same_set(&self.columns, columns)
     }
 }
 
 /// Whether two lists have the same columns in any order.
 pub fn is_same_set(a: &[usize], b: &[usize]) -> bool {
-    a.len() == b.len() && a.iter().all(|column| b.contains(column)) && b.iter().all(|column| a.contains(column))
+    a.len() == b.len()
+        && a.iter().all(|column| b.contains(column))
+        && b.iter().all(|column| a.contains(column))
 }
 
 impl Relation {
     /// Whether it is a table with a declared primary key.
     pub fn has_primary_key(&self) -> bool {
-        self.kind == RelationKind::Table && !self.key.is_empty() && self.key.iter().all(|column| !self.columns[*column].hidden)
+        self.kind == RelationKind::Table
+            && !self.key.is_empty()
+            && self.key.iter().all(|column| !self.columns[*column].hidden)
     }
 
     /// Whether the column or constraint exists that a key of [`Catalog::comments`] names.
@@ -244,7 +264,8 @@ impl Relation {
             None => self.columns.iter().any(|column| column.name == part),
             Some("") => self.has_primary_key() || self.index.is_some(),
             Some(name) => {
-                self.rules.checks.iter().any(|check| check.name == name) || self.rules.foreign_keys.iter().any(|key| key.name == name)
+                self.rules.checks.iter().any(|check| check.name == name)
+                    || self.rules.foreign_keys.iter().any(|key| key.name == name)
             }
         }
     }
@@ -275,28 +296,49 @@ impl Relation {
 
 impl Catalog {
     /// The key in [`Catalog::comments`] for a constraint; `None`: the table has none of that name.
-    pub fn constraint_comment_key(&self, table: &Relation, name: &str) -> Option<(ObjectId, Option<String>)> {
-        let unique = self.all_indexes(table.id).find(|(relation, index)| relation.name == name && index.details.constraint.is_some());
+    pub fn constraint_comment_key(
+        &self,
+        table: &Relation,
+        name: &str,
+    ) -> Option<(ObjectId, Option<String>)> {
+        let unique = self
+            .all_indexes(table.id)
+            .find(|(relation, index)| relation.name == name && index.details.constraint.is_some());
         let (owner, name) = match unique {
             Some((index, _)) => (index.as_ref(), ""),
-            None => (table, if table.has_primary_key() && table.key_name() == name { "" } else { name }),
+            None => {
+                (table, if table.has_primary_key() && table.key_name() == name { "" } else { name })
+            }
         };
-        Some(format!("{CONSTRAINT_MARK}{name}")).filter(|part| owner.has_commented(part)).map(|part| (owner.id, Some(part)))
+        Some(format!("{CONSTRAINT_MARK}{name}"))
+            .filter(|part| owner.has_commented(part))
+            .map(|part| (owner.id, Some(part)))
     }
 
     /// All indexes of a relation, with expression and partial ones.
     pub fn all_indexes(&self, of: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &IndexDef)> {
-        let own = self.relations.with_key(RelationKey::IndexOf(of)).filter_map(|r| Some((r, r.index.as_ref()?)));
-        own.filter(|(r, _)| self.is_visible(r.id) && !r.is_retired() && !self.staged.contains_key(&r.id))
+        let own = self
+            .relations
+            .with_key(RelationKey::IndexOf(of))
+            .filter_map(|r| Some((r, r.index.as_ref()?)));
+        own.filter(|(r, _)| {
+            self.is_visible(r.id) && !r.is_retired() && !self.staged.contains_key(&r.id)
+        })
     }
 
     /// The unique indexes of a table.
-    pub fn unique_indexes(&self, of: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &IndexDef)> {
+    pub fn unique_indexes(
+        &self,
+        of: ObjectId,
+    ) -> impl Iterator<Item = (&Arc<Relation>, &IndexDef)> {
         self.all_indexes(of).filter(|(_, index)| index.details.is_unique)
     }
 
     /// The foreign keys that reference a table, each with its own table.
-    pub fn referencing(&self, parent: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &ForeignKey)> {
+    pub fn referencing(
+        &self,
+        parent: ObjectId,
+    ) -> impl Iterator<Item = (&Arc<Relation>, &ForeignKey)> {
         let all = self
             .relations
             .with_key(RelationKey::ForeignKeyTo(parent))

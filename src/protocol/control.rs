@@ -59,7 +59,10 @@ pub struct BuildJob {
     /// Changes with every rollback of the job: an epoch counts only together with the generation in which it was handed out.
     pub generation: u64,
     /// To be processed right after the first barrier.
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<19, _, _>",
+        serialize_with = "crate::codec::added_in::<19, _, _>"
+    )]
     pub differences: Vec<crate::replacement::InputDifference>,
 }
 
@@ -79,7 +82,10 @@ pub enum ExecutorEvent {
         /// Rows that entered the domain in this epoch (0: idle).
         rows: u64,
         /// Jobs that the next barrier must include.
-        #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+        #[serde(
+            deserialize_with = "crate::codec::since::<17, _, _>",
+            serialize_with = "crate::codec::added_in::<17, _, _>"
+        )]
         awake: Vec<JobId>,
     },
     /// A checkpoint's files are durable in the object store.
@@ -118,7 +124,10 @@ pub enum ExecutorEvent {
         /// The jobs whose sources have rows.
         job: JobId,
         /// The last barrier before those rows.
-        #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
+        #[serde(
+            deserialize_with = "crate::codec::since::<16, _, _>",
+            serialize_with = "crate::codec::added_in::<16, _, _>"
+        )]
         after: Option<Epoch>,
     },
     /// An operator of a job that reads other jobs failed. Its shard still passes barriers, so the domain can continue without the job;
@@ -150,12 +159,15 @@ impl ExecutorEvent {
             Self::OperatorFailed { domain, attempt, job, operator, error } if version < 11 => {
                 Self::Failed { domain, attempt, job, operator, error }
             }
-            Self::Collected { domain, attempt, epoch, backfilled, rows, .. } if version < INCREMENTAL_COMMITS => {
+            Self::Collected { domain, attempt, epoch, backfilled, rows, .. }
+                if version < INCREMENTAL_COMMITS =>
+            {
                 Self::Collected { domain, attempt, epoch, backfilled, rows, awake: Vec::new() }
             }
-            Self::Write { jobs, after, .. } if version < INCREMENTAL_COMMITS => {
-                Self::Wake { job: jobs.first().copied().unwrap_or_default(), after: Some(after).filter(|_| version >= PACKED) }
-            }
+            Self::Write { jobs, after, .. } if version < INCREMENTAL_COMMITS => Self::Wake {
+                job: jobs.first().copied().unwrap_or_default(),
+                after: Some(after).filter(|_| version >= PACKED),
+            },
             event => event,
         }
     }
@@ -199,13 +211,27 @@ pub trait RemoteLocks: Send + Sync + 'static {
 
     /// Acquires locks and returns whether it did. Without `waits` it gives up if any is taken. On success, all writes of earlier
     /// holders are readable on this node.
-    fn lock<'a>(&'a mut self, table: ObjectId, lock: LockTarget<'a>, waits: bool) -> BoxFuture<'a, Result<bool>>;
+    fn lock<'a>(
+        &'a mut self,
+        table: ObjectId,
+        lock: LockTarget<'a>,
+        waits: bool,
+    ) -> BoxFuture<'a, Result<bool>>;
 
     /// Whether one of the rows, given by [`key_hash`], is known to have been written after an epoch of a generation.
-    fn is_written_since(&mut self, table: ObjectId, rows: Vec<u64>, since: (u64, Epoch)) -> BoxFuture<'_, Result<bool>>;
+    fn is_written_since(
+        &mut self,
+        table: ObjectId,
+        rows: Vec<u64>,
+        since: (u64, Epoch),
+    ) -> BoxFuture<'_, Result<bool>>;
 
     /// As [`DmlSink::write`], under these locks and others of the same session. Their node holds them until the changes are visible.
-    fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, others: Vec<u64>) -> BoxFuture<'_, Result<WriteReceipt>>;
+    fn write(
+        &mut self,
+        changes: Vec<(ObjectId, DmlChanges)>,
+        others: Vec<u64>,
+    ) -> BoxFuture<'_, Result<WriteReceipt>>;
 }
 
 /// What is locked of a table.
@@ -302,8 +328,14 @@ pub struct JobStats {
     /// Shards that run.
     pub shards: u32,
     /// The current error of its embedding endpoint, if any.
-    #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<16, _, _>",
+        serialize_with = "crate::codec::added_in::<16, _, _>"
+    )]
     pub outage: Option<String>,
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<19, _, _>",
+        serialize_with = "crate::codec::added_in::<19, _, _>"
+    )]
     pub backfill: crate::backfill::BackfillStats,
 }

@@ -23,7 +23,11 @@ pub struct DatabaseDef {
 
 /// The name under which a database's schema is stored.
 pub fn stored_schema(database: &str, schema: &str) -> String {
-    if database == DEFAULT_DATABASE { schema.to_owned() } else { format!("{database}{SEPARATOR}{schema}") }
+    if database == DEFAULT_DATABASE {
+        schema.to_owned()
+    } else {
+        format!("{database}{SEPARATOR}{schema}")
+    }
 }
 
 /// Database and schema of a stored name.
@@ -49,10 +53,17 @@ impl Catalog {
         if database == DEFAULT_DATABASE && self.databases.is_empty() && self.staged.is_empty() {
             return self.clone();
         }
-        let own = |stored: &str| Some(split_schema(stored)).filter(|(of, _)| *of == database).map(|(_, schema)| schema.to_owned());
+        let own = |stored: &str| {
+            Some(split_schema(stored))
+                .filter(|(of, _)| *of == database)
+                .map(|(_, schema)| schema.to_owned())
+        };
         let mut seen = Catalog::clone(self);
         seen.relations.retain(|id, relation| {
-            let Some(schema) = own(&relation.schema_name).filter(|_| !self.staged.contains_key(id)) else { return false };
+            let Some(schema) = own(&relation.schema_name).filter(|_| !self.staged.contains_key(id))
+            else {
+                return false;
+            };
             if schema != relation.schema_name {
                 Arc::make_mut(relation).schema_name = schema;
             }
@@ -62,18 +73,33 @@ impl Catalog {
         seen.jobs.retain(|job, _| seen.relations.contains_key(&(*job).into()));
         seen.comments.retain(|(id, _), _| seen.relations.contains_key(id));
         seen.schemas = self.schemas.iter().filter_map(|schema| own(schema)).collect();
-        seen.schema_owners = self.schema_owners.iter().filter_map(|(schema, owner)| Some((own(schema)?, owner.clone()))).collect();
+        seen.schema_owners = self
+            .schema_owners
+            .iter()
+            .filter_map(|(schema, owner)| Some((own(schema)?, owner.clone())))
+            .collect();
         let object = |object: &PrivilegeObject| {
-            if let PrivilegeObject::Schema(schema) = object { own(schema).map(PrivilegeObject::Schema) } else { Some(object.clone()) }
+            if let PrivilegeObject::Schema(schema) = object {
+                own(schema).map(PrivilegeObject::Schema)
+            } else {
+                Some(object.clone())
+            }
         };
-        seen.grants = self.grants.iter().filter_map(|(on, privileges)| Some((object(on)?, privileges.clone()))).collect();
+        seen.grants = self
+            .grants
+            .iter()
+            .filter_map(|(on, privileges)| Some((object(on)?, privileges.clone())))
+            .collect();
         let scope = self.privilege_scope(database);
         let project = |entry: &DefaultPrivilege| match &entry.schema {
             Some(schema) => Some(DefaultPrivilege { schema: Some(own(schema)?), ..entry.clone() }),
             None => Some(entry.clone()).filter(|entry| entry.database == scope),
         };
-        seen.default_privileges =
-            self.default_privileges.iter().filter_map(|(on, privileges)| Some((project(on)?, privileges.clone()))).collect();
+        seen.default_privileges = self
+            .default_privileges
+            .iter()
+            .filter_map(|(on, privileges)| Some((project(on)?, privileges.clone())))
+            .collect();
         Arc::new(seen)
     }
 }
@@ -88,11 +114,17 @@ impl CatalogChange {
             }
         };
         match &mut self {
-            CatalogChange::CreateSchema(schema) | CatalogChange::DropSchema(schema) => store(schema),
+            CatalogChange::CreateSchema(schema) | CatalogChange::DropSchema(schema) => {
+                store(schema)
+            }
             CatalogChange::Relocate { schemas, .. } => schemas.iter_mut().for_each(store),
-            CatalogChange::Grant { privileges, .. } => privileges.iter_mut().for_each(|(object, _)| store_object(object)),
+            CatalogChange::Grant { privileges, .. } => {
+                privileges.iter_mut().for_each(|(object, _)| store_object(object))
+            }
             CatalogChange::SetOwner { object, .. } => store_object(object),
-            CatalogChange::GrantDefault { on, .. } => on.iter_mut().flat_map(|entry| &mut entry.schema).for_each(store),
+            CatalogChange::GrantDefault { on, .. } => {
+                on.iter_mut().flat_map(|entry| &mut entry.schema).for_each(store)
+            }
             // The others name no schema.
             _ => {}
         }

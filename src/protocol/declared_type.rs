@@ -37,7 +37,8 @@ impl DeclaredType {
 
     /// Whether a test holds for the type or that of a field at any depth.
     pub fn has(&self, test: &dyn Fn(&DeclaredType) -> bool) -> bool {
-        test(self) || self.fields.iter().flat_map(|field| &field.declared).any(|inner| inner.has(test))
+        test(self)
+            || self.fields.iter().flat_map(|field| &field.declared).any(|inner| inner.has(test))
     }
 
     /// Whether it is or contains an enum.
@@ -54,7 +55,10 @@ impl TextLength {
         if text[end..].bytes().all(|b| b == b' ') {
             return Ok(&text[..end]);
         }
-        Err(Error::user(SqlState::STRING_TRUNCATION, format!("value too long for type {}({})", self.type_name(), self.chars)))
+        Err(Error::user(
+            SqlState::STRING_TRUNCATION,
+            format!("value too long for type {}({})", self.type_name(), self.chars),
+        ))
     }
 }
 
@@ -80,7 +84,9 @@ impl ColumnDef {
         let describes = |scalar: &&SqlType| {
             matches!(
                 (scalar, &stored),
-                (SqlType::Numeric(None), SqlType::Numeric(_)) | (SqlType::Json, SqlType::Jsonb) | (SqlType::Text, SqlType::Json)
+                (SqlType::Numeric(None), SqlType::Numeric(_))
+                    | (SqlType::Json, SqlType::Jsonb)
+                    | (SqlType::Text, SqlType::Json)
             ) || scalar.storage().is_ok_and(|of| SqlType::of(&of) == stored)
         };
         if let Some(scalar) = self.scalar_type.as_ref().filter(describes) {
@@ -89,8 +95,12 @@ impl ColumnDef {
         let user_type = |of: &DeclaredType| Some(UserType { id: of.id?, name: of.name.clone() });
         match (stored, self.declared.as_deref(), self.length) {
             (SqlType::Array(element), ..) => self.refined(*element).array(),
-            (SqlType::Text, Some(of), _) if of.labels.is_some() => user_type(of).map_or(SqlType::Text, SqlType::Enum),
-            (SqlType::Text, _, Some(TextLength { chars, blanks_ignored: true })) => SqlType::Char(Some(chars)),
+            (SqlType::Text, Some(of), _) if of.labels.is_some() => {
+                user_type(of).map_or(SqlType::Text, SqlType::Enum)
+            }
+            (SqlType::Text, _, Some(TextLength { chars, blanks_ignored: true })) => {
+                SqlType::Char(Some(chars))
+            }
             (SqlType::Text, _, Some(length)) => SqlType::Varchar(Some(length.chars)),
             (SqlType::Time(_), Some(of), _) => SqlType::Time(of.precision),
             (SqlType::TimeTz(_), Some(of), _) => SqlType::TimeTz(of.precision),
@@ -101,8 +111,14 @@ impl ColumnDef {
             (SqlType::HalfVector(_), Some(of), _) => SqlType::HalfVector(of.dimensions),
             (SqlType::Composite(_, fields), Some(of), _) if fields.len() == of.fields.len() => {
                 // A union with a row may have widened a field.
-                let is_same = fields.iter().zip(&of.fields).all(|((_, stored), field)| stored.oid() == sql_types::oid(&field.data_type));
-                let fields = fields.into_iter().zip(&of.fields).map(|((name, stored), field)| (name, field.refined(stored)));
+                let is_same = fields
+                    .iter()
+                    .zip(&of.fields)
+                    .all(|((_, stored), field)| stored.oid() == sql_types::oid(&field.data_type));
+                let fields = fields
+                    .into_iter()
+                    .zip(&of.fields)
+                    .map(|((name, stored), field)| (name, field.refined(stored)));
                 SqlType::Composite(user_type(of).filter(|_| is_same), fields.collect())
             }
             (stored, ..) => stored,
@@ -112,7 +128,11 @@ impl ColumnDef {
     /// The name of its type in REST and in messages, where all strings are `text`.
     pub fn type_name(&self) -> String {
         match self.declared.as_ref().filter(|declared| declared.id.is_some()) {
-            Some(named) => format!("{}{}", named.name, if matches!(self.data_type, DataType::List(_)) { "[]" } else { "" }),
+            Some(named) => format!(
+                "{}{}",
+                named.name,
+                if matches!(self.data_type, DataType::List(_)) { "[]" } else { "" }
+            ),
             None => match self.dimensions() {
                 Some(_) => self.sql_type().to_string(),
                 None => sql_types::sql_name(&self.data_type),
@@ -142,11 +162,18 @@ impl ColumnDef {
                         | S::QualifiedInterval(..)
                 )
         };
-        ColumnDef { scalar_type: self.scalar_type.clone().filter(|of| !is_shown(of)), ..self.clone() }
+        ColumnDef {
+            scalar_type: self.scalar_type.clone().filter(|of| !is_shown(of)),
+            ..self.clone()
+        }
     }
 
     pub fn interval_fields(&self) -> Option<sql_types::IntervalFields> {
-        if let Some(SqlType::QualifiedInterval(fields, _)) = self.scalar_type { Some(fields) } else { None }
+        if let Some(SqlType::QualifiedInterval(fields, _)) = self.scalar_type {
+            Some(fields)
+        } else {
+            None
+        }
     }
 
     /// The declared length of its vectors.
@@ -161,9 +188,21 @@ impl ColumnDef {
 
     /// The user-defined types that its type is or contains.
     pub fn user_types(&self) -> Vec<ObjectId> {
-        let domains = self.domain.iter().flat_map(|domain| domain.lineage()).map(|domain| domain.of.id).filter(|id| id.0 > 0);
-        let fields = self.declared.iter().flat_map(|declared| &declared.fields).flat_map(ColumnDef::user_types);
-        domains.chain(self.declared.iter().filter_map(|declared| declared.id)).chain(fields).collect()
+        let domains = self
+            .domain
+            .iter()
+            .flat_map(|domain| domain.lineage())
+            .map(|domain| domain.of.id)
+            .filter(|id| id.0 > 0);
+        let fields = self
+            .declared
+            .iter()
+            .flat_map(|declared| &declared.fields)
+            .flat_map(ColumnDef::user_types);
+        domains
+            .chain(self.declared.iter().filter_map(|declared| declared.id))
+            .chain(fields)
+            .collect()
     }
 
     pub fn uses_type(&self, id: ObjectId) -> bool {
@@ -194,18 +233,29 @@ impl Catalog {
     pub fn label_text_views(&mut self) {
         self.relations.update_where(has_text_view, |relation| {
             let columns = relation.columns.iter_mut();
-            columns.filter(|column| column.data_type == sql_types::JSON).for_each(|column| column.scalar_type = Some(SqlType::Text));
+            columns
+                .filter(|column| column.data_type == sql_types::JSON)
+                .for_each(|column| column.scalar_type = Some(SqlType::Text));
         });
     }
 
     /// The labels of an enum type.
     pub fn labels(&self, id: ObjectId) -> Option<&Vec<String>> {
-        self.relations.get(&id)?.columns.first().filter(|of| of.domain.is_none())?.declared.as_ref()?.labels.as_ref()
+        self.relations
+            .get(&id)?
+            .columns
+            .first()
+            .filter(|of| of.domain.is_none())?
+            .declared
+            .as_ref()?
+            .labels
+            .as_ref()
     }
 
     /// Sets the labels of an enum type and of all columns of that type.
     pub fn set_labels(&mut self, id: ObjectId, labels: &[String]) {
-        let uses_type = |r: &crate::Relation| r.id == id || r.columns.iter().any(|column| column.uses_type(id));
+        let uses_type =
+            |r: &crate::Relation| r.id == id || r.columns.iter().any(|column| column.uses_type(id));
         self.relations.update_where(uses_type, |relation| {
             // The type's own column was made before it had an id.
             let wanted = Some(id).filter(|id| *id != relation.id);
@@ -227,8 +277,12 @@ impl Catalog {
 
     /// Whether the columns' copies of their types are those in the catalog.
     pub fn has_types_of(&self, columns: &[ColumnDef]) -> bool {
-        let is_stale = |copy: &DeclaredType| copy.id.is_some_and(|id| self.labels(id) != copy.labels.as_ref());
+        let is_stale =
+            |copy: &DeclaredType| copy.id.is_some_and(|id| self.labels(id) != copy.labels.as_ref());
         !columns.iter().flat_map(|column| &column.declared).any(|declared| declared.has(&is_stale))
-            && columns.iter().flat_map(ColumnDef::user_types).all(|id| self.relations.contains_key(&id))
+            && columns
+                .iter()
+                .flat_map(ColumnDef::user_types)
+                .all(|id| self.relations.contains_key(&id))
     }
 }

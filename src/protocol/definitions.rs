@@ -1,7 +1,9 @@
 //! Indexes and constraints as SQL, in the form that PostgreSQL's `pg_get_indexdef` and `pg_get_constraintdef` give.
 
 use crate::catalog::{IndexDef, Relation};
-use crate::constraint::{CheckConstraint, Deferral, ForeignKey, IndexKey, KeyPart, ReferentialAction};
+use crate::constraint::{
+    CheckConstraint, Deferral, ForeignKey, IndexKey, KeyPart, ReferentialAction,
+};
 use eddyline_types::identifier::quote_ident;
 
 impl Relation {
@@ -12,12 +14,20 @@ impl Relation {
 
     /// `a, b`.
     pub fn column_list(&self, columns: &[usize]) -> String {
-        columns.iter().map(|column| quote_ident(&self.columns[*column].name)).collect::<Vec<_>>().join(", ")
+        columns
+            .iter()
+            .map(|column| quote_ident(&self.columns[*column].name))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     /// Its primary key as the index that clients expect.
     pub fn key_index(&self) -> IndexDef {
-        let details = crate::constraint::IndexDetails { is_unique: true, constraint: Some(Deferral::NotDeferrable), ..Default::default() };
+        let details = crate::constraint::IndexDetails {
+            is_unique: true,
+            constraint: Some(Deferral::NotDeferrable),
+            ..Default::default()
+        };
         IndexDef { table: self.id, columns: self.key.clone(), details }
     }
 }
@@ -34,7 +44,8 @@ impl KeyPart {
 
 impl IndexKey {
     fn definition(&self, table: &Relation) -> String {
-        let class = self.class.as_ref().map(|class| format!(" {}", quote_ident(class))).unwrap_or_default();
+        let class =
+            self.class.as_ref().map(|class| format!(" {}", quote_ident(class))).unwrap_or_default();
         let order = match (self.is_descending, self.are_nulls_first) {
             (false, false) => "",
             (false, true) => " NULLS FIRST",
@@ -61,15 +72,28 @@ fn clause(is_there: bool, text: &str) -> &str {
 
 impl IndexDef {
     fn include_clause(&self, table: &Relation) -> String {
-        clause(!self.details.included.is_empty(), &format!(" INCLUDE ({})", table.column_list(&self.details.included))).to_owned()
+        clause(
+            !self.details.included.is_empty(),
+            &format!(" INCLUDE ({})", table.column_list(&self.details.included)),
+        )
+        .to_owned()
     }
 
     /// CREATE INDEX, whatever the search path.
     pub fn definition(&self, name: &str, table: &Relation) -> String {
         let keys: Vec<String> = self.keys().iter().map(|key| key.definition(table)).collect();
-        let (unique, nulls) = (clause(self.details.is_unique, "UNIQUE "), clause(self.details.are_nulls_equal, " NULLS NOT DISTINCT"));
-        let predicate = self.details.predicate.as_ref().map(|predicate| format!(" WHERE ({})", predicate.sql)).unwrap_or_default();
-        let (name, on, include) = (quote_ident(name), table.qualified_name(), self.include_clause(table));
+        let (unique, nulls) = (
+            clause(self.details.is_unique, "UNIQUE "),
+            clause(self.details.are_nulls_equal, " NULLS NOT DISTINCT"),
+        );
+        let predicate = self
+            .details
+            .predicate
+            .as_ref()
+            .map(|predicate| format!(" WHERE ({})", predicate.sql))
+            .unwrap_or_default();
+        let (name, on, include) =
+            (quote_ident(name), table.qualified_name(), self.include_clause(table));
         let options = match self.details.method {
             crate::constraint::IndexMethod::Hnsw { m, ef_construction, .. } => {
                 format!(" WITH (m='{m}', ef_construction='{ef_construction}')")
@@ -77,13 +101,23 @@ impl IndexDef {
             _ => String::new(),
         };
         let (method, keys) = (self.details.method.name(), keys.join(", "));
-        format!("CREATE {unique}INDEX {name} ON {on} USING {method} ({keys}){include}{nulls}{options}{predicate}")
+        format!(
+            "CREATE {unique}INDEX {name} ON {on} USING {method} ({keys}){include}{nulls}{options}{predicate}"
+        )
     }
 
     /// `UNIQUE (..)`.
     pub fn constraint_definition(&self, table: &Relation) -> String {
-        let (nulls, deferral) = (clause(self.details.are_nulls_equal, " NULLS NOT DISTINCT"), self.details.constraint.unwrap_or_default());
-        format!("UNIQUE{nulls} ({}){}{}", table.column_list(&self.columns), self.include_clause(table), deferral.clause())
+        let (nulls, deferral) = (
+            clause(self.details.are_nulls_equal, " NULLS NOT DISTINCT"),
+            self.details.constraint.unwrap_or_default(),
+        );
+        format!(
+            "UNIQUE{nulls} ({}){}{}",
+            table.column_list(&self.columns),
+            self.include_clause(table),
+            deferral.clause()
+        )
     }
 }
 
@@ -91,7 +125,11 @@ impl CheckConstraint {
     /// `CHECK (..)`. The `pretty` form has one pair of parentheses.
     pub fn definition(&self, pretty: bool) -> String {
         let (open, close) = if pretty { ("(", ")") } else { ("((", "))") };
-        format!("CHECK {open}{}{close}{}", self.condition.sql, clause(self.is_unvalidated, " NOT VALID"))
+        format!(
+            "CHECK {open}{}{close}{}",
+            self.condition.sql,
+            clause(self.is_unvalidated, " NOT VALID")
+        )
     }
 }
 
@@ -111,12 +149,22 @@ impl ReferentialAction {
 impl ForeignKey {
     /// `FOREIGN KEY (..) REFERENCES ..`. `is_on_path`: the parent needs no schema.
     pub fn definition(&self, child: &Relation, parent: &Relation, is_on_path: bool) -> String {
-        let name = if is_on_path { quote_ident(&parent.name).into_owned() } else { parent.qualified_name() };
-        let mut text =
-            format!("FOREIGN KEY ({}) REFERENCES {name}({})", child.column_list(&self.columns), parent.column_list(&self.parent_columns));
+        let name = if is_on_path {
+            quote_ident(&parent.name).into_owned()
+        } else {
+            parent.qualified_name()
+        };
+        let mut text = format!(
+            "FOREIGN KEY ({}) REFERENCES {name}({})",
+            child.column_list(&self.columns),
+            parent.column_list(&self.parent_columns)
+        );
         text += clause(self.is_match_full, " MATCH FULL");
         for (event, action) in [("UPDATE", self.on_update), ("DELETE", self.on_delete)] {
-            text += clause(action != ReferentialAction::NoAction, &format!(" ON {event} {}", action.name()));
+            text += clause(
+                action != ReferentialAction::NoAction,
+                &format!(" ON {event} {}", action.name()),
+            );
         }
         text + self.deferral.clause() + clause(self.is_unvalidated, " NOT VALID")
     }

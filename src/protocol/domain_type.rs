@@ -35,9 +35,12 @@ impl DomainType {
         let name = &self.of.name;
         let mut all = Vec::new();
         for domain in Vec::from_iter(self.lineage()).into_iter().rev() {
-            all.extend(domain.is_required.then(|| (&domain.data_type, &[][..], format!("domain {name} does not allow null values"))));
+            all.extend(domain.is_required.then(|| {
+                (&domain.data_type, &[][..], format!("domain {name} does not allow null values"))
+            }));
             all.extend(domain.checks.iter().map(|check| {
-                let message = format!("value for domain {name} violates check constraint \"{}\"", check.name);
+                let message =
+                    format!("value for domain {name} violates check constraint \"{}\"", check.name);
                 (&domain.data_type, &check.condition.expr.bytes[..], message)
             }));
         }
@@ -58,8 +61,15 @@ impl ColumnDef {
 
     /// Whether a domain limits its values, elements or fields.
     pub fn has_domain_constraints(&self) -> bool {
-        self.domain.iter().flat_map(|domain| domain.lineage()).any(|domain| domain.is_required || !domain.checks.is_empty())
-            || self.declared.iter().flat_map(|declared| &declared.fields).any(ColumnDef::has_domain_constraints)
+        self.domain
+            .iter()
+            .flat_map(|domain| domain.lineage())
+            .any(|domain| domain.is_required || !domain.checks.is_empty())
+            || self
+                .declared
+                .iter()
+                .flat_map(|declared| &declared.fields)
+                .any(ColumnDef::has_domain_constraints)
     }
 }
 
@@ -68,6 +78,13 @@ impl Relation {
     pub fn as_domain(&self) -> Option<(&DomainType, ColumnDef)> {
         let column = self.columns.first().filter(|_| self.kind == RelationKind::Type)?;
         let domain = column.domain.as_deref()?;
-        Some((domain, ColumnDef { domain: domain.parent.clone(), default: domain.default.clone(), ..column.clone() }))
+        Some((
+            domain,
+            ColumnDef {
+                domain: domain.parent.clone(),
+                default: domain.default.clone(),
+                ..column.clone()
+            },
+        ))
     }
 }

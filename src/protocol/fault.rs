@@ -38,12 +38,20 @@ impl Catalog {
                 RelationFault::Stale => "is stale".to_owned(),
                 RelationFault::Degraded => "lacks values that it cannot hold".to_owned(),
                 RelationFault::MissingColumns(missing) => {
-                    let fragments = upstream.iter().filter_map(|id| self.jobs.get(&(*id).into())).flat_map(|job| &job.graph.fragments);
+                    let fragments = upstream
+                        .iter()
+                        .filter_map(|id| self.jobs.get(&(*id).into()))
+                        .flat_map(|job| &job.graph.fragments);
                     let mut read = fragments.flat_map(|fragment| match &fragment.head {
-                        FragmentHead::Backfill { upstream, columns, .. } if upstream == id => columns.as_slice(),
+                        FragmentHead::Backfill { upstream, columns, .. } if upstream == id => {
+                            columns.as_slice()
+                        }
                         _ => &[],
                     });
-                    format!("has lost column \"{}\" at its source", table.columns.get(*read.find(|at| missing.contains(at))?)?.name)
+                    format!(
+                        "has lost column \"{}\" at its source",
+                        table.columns.get(*read.find(|at| missing.contains(at))?)?.name
+                    )
                 }
                 RelationFault::Diverged(_) => return None,
             };
@@ -54,17 +62,30 @@ impl Catalog {
 
     /// A sink with `auto.schema.change` whose `*` includes the new columns of its relation; `None` if there are none.
     pub fn sink_with_new_columns(&self, id: ObjectId) -> Option<Relation> {
-        let sink = self.relations.get(&id).filter(|_| self.is_visible(id) && !self.staged.contains_key(&id))?;
+        let sink = self
+            .relations
+            .get(&id)
+            .filter(|_| self.is_visible(id) && !self.staged.contains_key(&id))?;
         let option = sink.spec.as_ref()?.options.get(AUTO_SCHEMA_CHANGE)?;
         let [input] = sink.inputs.as_slice() else { return None };
         let reads_all = sink.query.as_ref()?.starts_with("SELECT * FROM")
             && sink.columns.iter().map(|c| &c.name).eq(input.columns.iter().map(|(name, _)| name));
-        if !reads_all || !eddyline_types::value_parse::parse_bool(option).unwrap_or(false) || self.faults.contains_key(&id) {
+        if !reads_all
+            || !eddyline_types::value_parse::parse_bool(option).unwrap_or(false)
+            || self.faults.contains_key(&id)
+        {
             return None;
         }
-        let mut added = BoundInput::of(self.relations.get(&input.id).filter(|input| input.table.is_some())?, None).columns;
+        let mut added = BoundInput::of(
+            self.relations.get(&input.id).filter(|input| input.table.is_some())?,
+            None,
+        )
+        .columns;
         added.retain(|new| input.columns.iter().all(|old| old.0 != new.0 && old.1 != new.1));
         let columns = [input.columns.as_slice(), &added].concat();
-        (!added.is_empty()).then(|| Relation { inputs: vec![BoundInput { columns, ..input.clone() }], ..Relation::clone(sink) })
+        (!added.is_empty()).then(|| Relation {
+            inputs: vec![BoundInput { columns, ..input.clone() }],
+            ..Relation::clone(sink)
+        })
     }
 }

@@ -74,7 +74,9 @@ impl CommitFence {
         CommitFence {
             advances: self.advances + 1,
             checkpoints_upto: self.checkpoints_upto.max(by.checkpoints_upto),
-            open_checkpoints: listed.filter(|epoch| self.is_open(*epoch) && by.is_open(*epoch)).collect(),
+            open_checkpoints: listed
+                .filter(|epoch| self.is_open(*epoch) && by.is_open(*epoch))
+                .collect(),
             compactions_below: self.compactions_below.max(by.compactions_below),
         }
     }
@@ -95,13 +97,19 @@ mod tests {
 
     #[test]
     fn a_closed_writer_never_reopens() {
-        let open =
-            |fence: &CommitFence| (1..9).filter(|e| fence.admits(&SstOrigin::Checkpoint(Epoch(*e)).object_name(7))).collect::<Vec<_>>();
+        let open = |fence: &CommitFence| {
+            (1..9)
+                .filter(|e| fence.admits(&SstOrigin::Checkpoint(Epoch(*e)).object_name(7)))
+                .collect::<Vec<_>>()
+        };
         let first = CommitFence::default().advanced(&fence(6, &[2, 5], 9));
         assert_eq!(open(&first), [2, 5, 7, 8]);
         let late = first.advanced(&fence(4, &[3], 1));
         assert_eq!(open(&late), [5, 7, 8]);
-        assert_eq!([8, 9].map(|v| late.admits(&SstOrigin::Compaction(v).object_name(7))), [false, true]);
+        assert_eq!(
+            [8, 9].map(|v| late.admits(&SstOrigin::Compaction(v).object_name(7))),
+            [false, true]
+        );
         let of_b363a0d = "sst/01a2ac5fa6d1-14fdd77c9995f415.sst";
         assert!(CommitFence::default().admits(of_b363a0d) && !first.admits(of_b363a0d));
     }

@@ -68,7 +68,11 @@ pub struct Routine {
 impl Routine {
     /// `None` for a function in SQL.
     pub fn of(function: &FunctionDef) -> Option<Routine> {
-        Some(Routine { definition: function.procedural.clone()?, function: function.clone(), is_incremental: false })
+        Some(Routine {
+            definition: function.procedural.clone()?,
+            function: function.clone(),
+            is_incremental: false,
+        })
     }
 
     /// How a runtime calls the user's code.
@@ -88,16 +92,27 @@ impl Routine {
 
     pub fn result_type(&self) -> DataType {
         let row = |fields: &[(&str, &DataType)]| {
-            DataType::Struct(fields.iter().map(|(name, of)| Field::new(*name, (*of).clone(), true)).collect())
+            DataType::Struct(
+                fields.iter().map(|(name, of)| Field::new(*name, (*of).clone(), true)).collect(),
+            )
         };
-        let state = if self.definition.language == FunctionLanguage::Python { DataType::Binary } else { DataType::Utf8 };
+        let state = if self.definition.language == FunctionLanguage::Python {
+            DataType::Binary
+        } else {
+            DataType::Utf8
+        };
         match &self.function.returns {
-            FunctionReturns::Value(of) if self.is_incremental => row(&[("state", &state), ("value", of), ("error", &DataType::Utf8)]),
-            FunctionReturns::Value(of) => of.clone(),
-            FunctionReturns::Rows(columns) if columns.len() == 1 => DataType::new_list(columns[0].1.clone(), true),
-            FunctionReturns::Rows(columns) => {
-                DataType::new_list(row(&Vec::from_iter(columns.iter().map(|(name, of)| (&**name, of)))), true)
+            FunctionReturns::Value(of) if self.is_incremental => {
+                row(&[("state", &state), ("value", of), ("error", &DataType::Utf8)])
             }
+            FunctionReturns::Value(of) => of.clone(),
+            FunctionReturns::Rows(columns) if columns.len() == 1 => {
+                DataType::new_list(columns[0].1.clone(), true)
+            }
+            FunctionReturns::Rows(columns) => DataType::new_list(
+                row(&Vec::from_iter(columns.iter().map(|(name, of)| (&**name, of)))),
+                true,
+            ),
         }
     }
 
@@ -105,12 +120,17 @@ impl Routine {
     pub fn has_retraction(&self) -> bool {
         let is_python = self.definition.language == FunctionLanguage::Python;
         let indent = |line: &str| line.len() - line.trim_start().len();
-        let outermost = self.function.body.lines().filter(|line| !line.trim().is_empty()).map(indent).min();
-        let lines = self.function.body.lines().filter(|line| !is_python || Some(indent(line)) == outermost);
+        let outermost =
+            self.function.body.lines().filter(|line| !line.trim().is_empty()).map(indent).min();
+        let lines =
+            self.function.body.lines().filter(|line| !is_python || Some(indent(line)) == outermost);
         let code = lines.filter_map(|line| line.split(if is_python { "#" } else { "//" }).next());
         code.flat_map(|line| line.split([';', '}'])).any(|statement| {
-            let mut words = statement.split([' ', '\t', '(', '=']).filter(|word| !["", "export"].contains(word));
-            words.next().is_some_and(|word| ["def", "function", "const"].contains(&word)) && words.next() == Some("retract")
+            let mut words = statement
+                .split([' ', '\t', '(', '='])
+                .filter(|word| !["", "export"].contains(word));
+            words.next().is_some_and(|word| ["def", "function", "const"].contains(&word))
+                && words.next() == Some("retract")
         })
     }
 }
@@ -127,10 +147,14 @@ pub struct CallResults {
 impl CallResults {
     /// The results of the rows that a mask selects, as those of all rows. The others are NULL.
     pub fn scattered(self, mask: &BooleanArray) -> Result<CallResults> {
-        let (rows, mut places) = (Vec::from_iter(mask.values().set_indices()), vec![None; mask.len()]);
+        let (rows, mut places) =
+            (Vec::from_iter(mask.values().set_indices()), vec![None; mask.len()]);
         rows.iter().zip(0..).for_each(|(row, place)| places[*row] = Some(place));
         let values = arrow::compute::take(&self.values, &UInt32Array::from(places), None)?;
-        Ok(CallResults { values, errors: self.errors.into_iter().map(|(at, error)| (rows[at], error)).collect() })
+        Ok(CallResults {
+            values,
+            errors: self.errors.into_iter().map(|(at, error)| (rows[at], error)).collect(),
+        })
     }
 }
 

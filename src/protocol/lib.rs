@@ -43,9 +43,14 @@ pub mod visibility;
 pub mod watermark;
 
 pub use barrier::{Barrier, BarrierKind, BarrierMutation};
-pub use catalog::{Catalog, ColumnDef, ConnectorSpec, Job, JobStatus, Relation, RelationKind, TextLength};
+pub use catalog::{
+    Catalog, ColumnDef, ConnectorSpec, Job, JobStatus, Relation, RelationKind, TextLength,
+};
 pub use error_record::ErrorRecord;
 pub use frontier::{Frontier, Frontiers};
-pub use plan::{Dispatch, Edge, EdgeFrom, Expr, Fragment, FragmentGraph, FragmentHead, OperatorKind, OperatorNode};
+pub use plan::{
+    Dispatch, Edge, EdgeFrom, Expr, Fragment, FragmentGraph, FragmentHead, OperatorKind,
+    OperatorNode,
+};
 pub use table::{TableDesc, TableWrite};
 pub use version::{SstInfo, StoreVersion, VersionDelta};

@@ -69,8 +69,11 @@ impl Memtable {
     pub fn segments(&self) -> impl Iterator<Item = MemtableSegment> {
         let mut start = self.first;
         let ends = self.seals.iter().copied().chain([(self.sequence().end, 0)]);
-        ends.map(move |(end, newer_files)| MemtableSegment { blocks: std::mem::replace(&mut start, end)..end, newer_files })
-            .filter(|segment| !segment.blocks.is_empty())
+        ends.map(move |(end, newer_files)| MemtableSegment {
+            blocks: std::mem::replace(&mut start, end)..end,
+            newer_files,
+        })
+        .filter(|segment| !segment.blocks.is_empty())
     }
 
     /// How many of the newest files of level 0 lie above a sealed segment. Compaction must leave them in place.
@@ -95,9 +98,16 @@ impl Memtable {
 
     /// Removes flushed blocks and returns how many files are newer than they are; `None` unless they begin the oldest segment.
     pub(crate) fn remove(&mut self, flushed: &Range<u64>) -> Option<usize> {
-        let oldest = self.segments().next().filter(|oldest| oldest.blocks.start == flushed.start && flushed.end <= oldest.blocks.end)?;
-        self.bytes -= self.range(flushed.clone()).map(|block| block.bytes.len() as u64).sum::<u64>();
-        self.blocks = self.blocks.range(flushed.end..).map(|(number, block)| (*number, block.clone())).collect();
+        let oldest = self.segments().next().filter(|oldest| {
+            oldest.blocks.start == flushed.start && flushed.end <= oldest.blocks.end
+        })?;
+        self.bytes -=
+            self.range(flushed.clone()).map(|block| block.bytes.len() as u64).sum::<u64>();
+        self.blocks = self
+            .blocks
+            .range(flushed.end..)
+            .map(|(number, block)| (*number, block.clone()))
+            .collect();
         self.first = flushed.end;
         self.seals.retain(|(end, _)| *end > flushed.end);
         Some(oldest.newer_files)

@@ -19,7 +19,8 @@ pub enum NodeRole {
 }
 
 impl NodeRole {
-    pub const ALL: [NodeRole; 4] = [NodeRole::Meta, NodeRole::Compute, NodeRole::Compactor, NodeRole::Frontend];
+    pub const ALL: [NodeRole; 4] =
+        [NodeRole::Meta, NodeRole::Compute, NodeRole::Compactor, NodeRole::Frontend];
 }
 
 impl fmt::Display for NodeRole {
@@ -38,7 +39,9 @@ impl FromStr for NodeRole {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = NodeRole::ALL.into_iter().find(|role| role.to_string() == text.trim());
-        found.ok_or_else(|| format!("unknown role \"{text}\"; the roles are meta, compute, compactor and frontend"))
+        found.ok_or_else(|| {
+            format!("unknown role \"{text}\"; the roles are meta, compute, compactor and frontend")
+        })
     }
 }
 

@@ -41,12 +41,17 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
     }
 
     /// The entries that differ from an earlier clone, with `None` for removed ones. Skips the nodes that both share.
-    pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = (K, Option<&'a V>)>
+    pub fn changes_since<'a>(
+        &'a self,
+        earlier: &'a Self,
+    ) -> impl Iterator<Item = (K, Option<&'a V>)>
     where
         V: PartialEq,
     {
         earlier.diff(self).map(|item| match item {
-            DiffItem::Add(key, value) | DiffItem::Update { new: (key, value), .. } => (key.clone(), Some(value)),
+            DiffItem::Add(key, value) | DiffItem::Update { new: (key, value), .. } => {
+                (key.clone(), Some(value))
+            }
             DiffItem::Remove(key, _) => (key.clone(), None),
         })
     }
@@ -108,10 +113,18 @@ mod tests {
             let earlier = map.clone();
             for step in 0..round % 5 {
                 let random = xxhash_rust::xxh3::xxh3_64_with_seed(&round.to_le_bytes(), step);
-                let _old = if random >> 62 == 0 { map.remove(&(random % 1500)) } else { map.insert(random % 1500, round) };
+                let _old = if random >> 62 == 0 {
+                    map.remove(&(random % 1500))
+                } else {
+                    map.insert(random % 1500, round)
+                };
             }
             for (key, value) in map.changes_since(&earlier) {
-                let _old = if let Some(value) = value { model.insert(key, *value) } else { model.remove(&key) };
+                let _old = if let Some(value) = value {
+                    model.insert(key, *value)
+                } else {
+                    model.remove(&key)
+                };
             }
             assert!(map.iter().eq(&model), "round {round}");
         }

@@ -41,7 +41,10 @@ pub struct DefaultPrivilege {
     pub schema: Option<String>,
     pub kind: DefaultPrivilegeKind,
     /// The database of an entry without a schema; `None`: the default one. See [`Catalog::privilege_scope`].
-    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<17, _, _>",
+        serialize_with = "crate::codec::added_in::<17, _, _>"
+    )]
     pub database: Option<String>,
 }
 
@@ -58,12 +61,16 @@ impl DefaultPrivilegeKind {
     /// `None` if no privileges apply to the kind.
     fn of(kind: RelationKind) -> Option<Self> {
         match kind {
-            RelationKind::Table | RelationKind::View | RelationKind::MaterializedView | RelationKind::Source => {
-                Some(DefaultPrivilegeKind::Tables)
-            }
+            RelationKind::Table
+            | RelationKind::View
+            | RelationKind::MaterializedView
+            | RelationKind::Source => Some(DefaultPrivilegeKind::Tables),
             RelationKind::Sequence => Some(DefaultPrivilegeKind::Sequences),
             RelationKind::Function => Some(DefaultPrivilegeKind::Functions),
-            RelationKind::Sink | RelationKind::Index | RelationKind::Subscription | RelationKind::Type => None,
+            RelationKind::Sink
+            | RelationKind::Index
+            | RelationKind::Subscription
+            | RelationKind::Type => None,
         }
     }
 
@@ -90,7 +97,9 @@ impl DefaultPrivilege {
     /// The entry's initial ACL: the built-in defaults for a global entry, and empty for a per-schema one, which only adds privileges.
     pub fn initial_acl(&self) -> Acl {
         match (self.kind, &self.schema) {
-            (DefaultPrivilegeKind::Functions, None) => Acl::granted_to_public(&[Privilege::Execute]),
+            (DefaultPrivilegeKind::Functions, None) => {
+                Acl::granted_to_public(&[Privilege::Execute])
+            }
             _ => Acl::default(),
         }
     }
@@ -164,7 +173,9 @@ pub struct Acl {
 
 impl Acl {
     fn granted_to_public(privileges: &[Privilege]) -> Self {
-        Acl { given: BTreeMap::from([(PUBLIC_ROLE.to_owned(), privileges.iter().copied().collect())]) }
+        Acl {
+            given: BTreeMap::from([(PUBLIC_ROLE.to_owned(), privileges.iter().copied().collect())]),
+        }
     }
 
     /// GRANT and REVOKE.
@@ -184,7 +195,11 @@ impl Acl {
 impl Catalog {
     /// While authentication is off, any client can log in as `root`, so unknown users count as superusers too.
     pub fn is_superuser(&self, user: &str) -> bool {
-        user == ROOT || self.roles.get(user).map_or(!self.requires_authentication(), |role| !role.is_ordinary)
+        user == ROOT
+            || self
+                .roles
+                .get(user)
+                .map_or(!self.requires_authentication(), |role| !role.is_ordinary)
     }
 
     /// The role whose privileges a stored definition is bound with. An owner that is no role was a superuser while authentication was off.
@@ -194,12 +209,14 @@ impl Catalog {
 
     /// The name under which a database keeps its own privileges; `None`: it is the default one, or a node that knows only that one's is running.
     pub fn privilege_scope(&self, database: &str) -> Option<String> {
-        (database != DEFAULT_DATABASE && self.codec >= DATABASE_PRIVILEGES).then(|| database.to_owned())
+        (database != DEFAULT_DATABASE && self.codec >= DATABASE_PRIVILEGES)
+            .then(|| database.to_owned())
     }
 
     /// What CONNECT, CREATE and TEMPORARY of a database are granted on.
     pub fn database_object(&self, database: &str) -> PrivilegeObject {
-        self.privilege_scope(database).map_or(PrivilegeObject::Database, PrivilegeObject::CreatedDatabase)
+        self.privilege_scope(database)
+            .map_or(PrivilegeObject::Database, PrivilegeObject::CreatedDatabase)
     }
 
     /// Gives each database a copy of the privileges that all databases shared before codec 17.
@@ -214,9 +231,12 @@ impl Catalog {
             if let Some(privileges) = self.grants.get(&PrivilegeObject::Database).cloned() {
                 self.grants.insert(PrivilegeObject::CreatedDatabase(name.clone()), privileges);
             }
-            self.default_privileges.extend(
-                shared.iter().map(|(on, privileges)| (DefaultPrivilege { database: Some(name.clone()), ..on.clone() }, privileges.clone())),
-            );
+            self.default_privileges.extend(shared.iter().map(|(on, privileges)| {
+                (
+                    DefaultPrivilege { database: Some(name.clone()), ..on.clone() },
+                    privileges.clone(),
+                )
+            }));
         }
     }
 
@@ -225,7 +245,9 @@ impl Catalog {
         let (mut all, mut open) = (BTreeSet::new(), vec![role]);
         while let Some(role) = open.pop() {
             if all.insert(role) {
-                open.extend(self.roles.get(role).iter().flat_map(|r| &r.member_of).map(String::as_str));
+                open.extend(
+                    self.roles.get(role).iter().flat_map(|r| &r.member_of).map(String::as_str),
+                );
             }
         }
         all
@@ -235,12 +257,22 @@ impl Catalog {
     pub fn owner_of(&self, object: &PrivilegeObject) -> Option<&str> {
         match object {
             PrivilegeObject::Database => Some(ROOT),
-            PrivilegeObject::CreatedDatabase(name) => self.databases.get(name).map(|database| database.owner.as_str()),
-            PrivilegeObject::Schema(name) if name != DEFAULT_SCHEMA && !self.schemas.contains(name) => None,
-            PrivilegeObject::Schema(name) => Some(self.schema_owners.get(name).map_or(ROOT, String::as_str)),
+            PrivilegeObject::CreatedDatabase(name) => {
+                self.databases.get(name).map(|database| database.owner.as_str())
+            }
+            PrivilegeObject::Schema(name)
+                if name != DEFAULT_SCHEMA && !self.schemas.contains(name) =>
+            {
+                None
+            }
+            PrivilegeObject::Schema(name) => {
+                Some(self.schema_owners.get(name).map_or(ROOT, String::as_str))
+            }
             PrivilegeObject::Relation(id) => self.relations.get(id).map(|r| r.owner.as_str()),
             PrivilegeObject::Secret(name) => self.secrets.get(name).map(|s| s.owner.as_str()),
-            PrivilegeObject::Connection(name) => self.connections.get(name).map(|c| c.owner.as_str()),
+            PrivilegeObject::Connection(name) => {
+                self.connections.get(name).map(|c| c.owner.as_str())
+            }
         }
     }
 
@@ -251,7 +283,9 @@ impl Catalog {
                 &[Privilege::Create, Privilege::Connect, Privilege::Temporary]
             }
             PrivilegeObject::Schema(_) => &[Privilege::Usage, Privilege::Create],
-            PrivilegeObject::Relation(id) => self.relations.get(id).map_or(&[], |r| r.kind.privileges()),
+            PrivilegeObject::Relation(id) => {
+                self.relations.get(id).map_or(&[], |r| r.kind.privileges())
+            }
             PrivilegeObject::Secret(_) | PrivilegeObject::Connection(_) => &[Privilege::Usage],
         }
     }
@@ -265,13 +299,18 @@ impl Catalog {
             PrivilegeObject::Database | PrivilegeObject::CreatedDatabase(_) => {
                 Acl::granted_to_public(&[Privilege::Connect, Privilege::Temporary])
             }
-            PrivilegeObject::Schema(name) if split_schema(name).1 == DEFAULT_SCHEMA => Acl::granted_to_public(&[Privilege::Usage]),
-            PrivilegeObject::Relation(id) if self.relations.get(id).is_some_and(|r| r.function.is_some()) => {
+            PrivilegeObject::Schema(name) if split_schema(name).1 == DEFAULT_SCHEMA => {
+                Acl::granted_to_public(&[Privilege::Usage])
+            }
+            PrivilegeObject::Relation(id)
+                if self.relations.get(id).is_some_and(|r| r.function.is_some()) =>
+            {
                 Acl::granted_to_public(&[Privilege::Execute])
             }
-            PrivilegeObject::Schema(_) | PrivilegeObject::Relation(_) | PrivilegeObject::Secret(_) | PrivilegeObject::Connection(_) => {
-                Acl::default()
-            }
+            PrivilegeObject::Schema(_)
+            | PrivilegeObject::Relation(_)
+            | PrivilegeObject::Secret(_)
+            | PrivilegeObject::Connection(_) => Acl::default(),
         })
     }
 
@@ -279,7 +318,8 @@ impl Catalog {
     pub fn initial_acl(&self, relation: &Relation) -> Option<Acl> {
         let kind = DefaultPrivilegeKind::of(relation.kind)?;
         let database = self.privilege_scope(split_schema(&relation.schema_name).0);
-        let everywhere = DefaultPrivilege { owner: relation.owner.clone(), schema: None, kind, database };
+        let everywhere =
+            DefaultPrivilege { owner: relation.owner.clone(), schema: None, kind, database };
         let here = self.default_privileges.get(&DefaultPrivilege {
             schema: Some(relation.schema_name.clone()),
             database: None,
@@ -298,11 +338,19 @@ impl Catalog {
 
     /// Whether the user or one of the user's roles owns an object. Always true for superusers.
     pub fn owns(&self, user: &str, object: &PrivilegeObject) -> bool {
-        self.is_superuser(user) || self.owner_of(object).is_some_and(|owner| owner == user || self.roles_of(user).contains(owner))
+        self.is_superuser(user)
+            || self
+                .owner_of(object)
+                .is_some_and(|owner| owner == user || self.roles_of(user).contains(owner))
     }
 
     /// Whether a user has a privilege on an object.
-    pub fn has_privilege(&self, user: &str, privilege: Privilege, object: &PrivilegeObject) -> bool {
+    pub fn has_privilege(
+        &self,
+        user: &str,
+        privilege: Privilege,
+        object: &PrivilegeObject,
+    ) -> bool {
         if self.owns(user, object) {
             return true;
         }
@@ -313,16 +361,23 @@ impl Catalog {
             return true;
         }
         let (privileges, roles) = (self.privileges(object), self.roles_of(user));
-        privileges.given.iter().any(|(role, given)| given.contains(&privilege) && (role == PUBLIC_ROLE || roles.contains(role.as_str())))
+        privileges.given.iter().any(|(role, given)| {
+            given.contains(&privilege) && (role == PUBLIC_ROLE || roles.contains(role.as_str()))
+        })
     }
 
     /// Whether a user's inserts may use a sequence in a column DEFAULT: the user or the table's owner must be allowed to call `nextval`.
-    pub fn may_use_default_sequence(&self, user: &str, table: ObjectId, sequence: ObjectId) -> bool {
+    pub fn may_use_default_sequence(
+        &self,
+        user: &str,
+        table: ObjectId,
+        sequence: ObjectId,
+    ) -> bool {
         let owner = self.relations.get(&table).map(|table| self.acting_owner(table));
         let may_use = |role: &str| {
-            [Privilege::Usage, Privilege::Update]
-                .into_iter()
-                .any(|privilege| self.has_privilege(role, privilege, &PrivilegeObject::Relation(sequence)))
+            [Privilege::Usage, Privilege::Update].into_iter().any(|privilege| {
+                self.has_privilege(role, privilege, &PrivilegeObject::Relation(sequence))
+            })
         };
         may_use(user) || owner.is_some_and(may_use)
     }
@@ -335,7 +390,8 @@ impl Catalog {
 
     /// Removes the ACLs of dropped objects.
     pub fn remove_orphaned_acls(&mut self) {
-        let gone: Vec<PrivilegeObject> = self.grants.keys().filter(|object| self.owner_of(object).is_none()).cloned().collect();
+        let gone: Vec<PrivilegeObject> =
+            self.grants.keys().filter(|object| self.owner_of(object).is_none()).cloned().collect();
         gone.iter().for_each(|object| drop(self.grants.remove(object)));
     }
 }
@@ -362,14 +418,24 @@ mod tests {
         assert!(catalog.is_superuser("boss") && catalog.is_superuser(ROOT));
         assert!(!catalog.is_superuser("ann") && !catalog.is_superuser("dropped"));
         let schema = PrivilegeObject::Schema("s".into());
-        assert!(catalog.has_privilege("boss", Privilege::Create, &schema) && !catalog.has_privilege("ann", Privilege::Usage, &schema));
+        assert!(
+            catalog.has_privilege("boss", Privilege::Create, &schema)
+                && !catalog.has_privilege("ann", Privilege::Usage, &schema)
+        );
         let mut privileges = catalog.privileges(&schema).into_owned();
         privileges.change("readers", &[Privilege::Usage], true);
         catalog.grants.insert(schema.clone(), privileges);
         assert!(catalog.has_privilege("ann", Privilege::Usage, &schema), "by way of two roles");
-        assert!(!catalog.has_privilege("ann", Privilege::Create, &schema) && !catalog.has_privilege("bob", Privilege::Usage, &schema));
+        assert!(
+            !catalog.has_privilege("ann", Privilege::Create, &schema)
+                && !catalog.has_privilege("bob", Privilege::Usage, &schema)
+        );
         catalog.schema_owners.insert("s".into(), "team".into());
-        assert!(catalog.owns("ann", &schema) && catalog.has_privilege("ann", Privilege::Create, &schema) && !catalog.owns("bob", &schema));
+        assert!(
+            catalog.owns("ann", &schema)
+                && catalog.has_privilege("ann", Privilege::Create, &schema)
+                && !catalog.owns("bob", &schema)
+        );
         // The default privileges of PUBLIC can be revoked.
         assert!(
             catalog.has_privilege("bob", Privilege::Connect, &PrivilegeObject::Database)
@@ -391,18 +457,29 @@ mod tests {
     fn databases_keep_the_privileges_that_they_shared() {
         let mut catalog = Catalog { codec: 16, ..Catalog::default() };
         catalog.roles.insert("ann".into(), role(true, &[]));
-        catalog.databases.insert("app".into(), crate::database::DatabaseDef { oid: 1, owner: ROOT.into() });
+        catalog
+            .databases
+            .insert("app".into(), crate::database::DatabaseDef { oid: 1, owner: ROOT.into() });
         let mut privileges = Acl::default();
         privileges.change("ann", &[Privilege::Create], true);
         let database = catalog.database_object("app");
         catalog.grants.insert(database, privileges);
-        let may =
-            |catalog: &Catalog, privilege, database: &str| catalog.has_privilege("ann", privilege, &catalog.database_object(database));
-        assert!(may(&catalog, Privilege::Create, DEFAULT_DATABASE), "older nodes know one set of privileges");
+        let may = |catalog: &Catalog, privilege, database: &str| {
+            catalog.has_privilege("ann", privilege, &catalog.database_object(database))
+        };
+        assert!(
+            may(&catalog, Privilege::Create, DEFAULT_DATABASE),
+            "older nodes know one set of privileges"
+        );
         catalog.separate_database_privileges();
         catalog.codec = DATABASE_PRIVILEGES;
         catalog.grants.remove(&PrivilegeObject::Database);
-        assert!(may(&catalog, Privilege::Create, "app") && !may(&catalog, Privilege::Connect, "app"));
-        assert!(!may(&catalog, Privilege::Create, DEFAULT_DATABASE) && may(&catalog, Privilege::Connect, DEFAULT_DATABASE));
+        assert!(
+            may(&catalog, Privilege::Create, "app") && !may(&catalog, Privilege::Connect, "app")
+        );
+        assert!(
+            !may(&catalog, Privilege::Create, DEFAULT_DATABASE)
+                && may(&catalog, Privilege::Connect, DEFAULT_DATABASE)
+        );
     }
 }

@@ -1,7 +1,9 @@
 //! Replacement of a relation under running readers: which columns correspond, and what a reader receives at the swap.
 
 use crate::catalog::{Catalog, ColumnDef, Relation, RelationKind};
-use crate::plan::{Dispatch, EdgeFrom, FilterBound, Fragment, FragmentGraph, FragmentHead, OperatorKind};
+use crate::plan::{
+    Dispatch, EdgeFrom, FilterBound, Fragment, FragmentGraph, FragmentHead, OperatorKind,
+};
 use crate::table::TableDesc;
 use eddyline_types::{Epoch, FragmentId, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
@@ -37,15 +39,27 @@ impl Relation {
     pub fn counterpart(&self, position: usize, new: &Relation) -> Option<usize> {
         let column = self.columns.get(position)?;
         if self.kind == RelationKind::Table || self.id == new.id {
-            return new.columns.get(position).filter(|other| other.name == column.name || !other.hidden).map(|_| position);
+            return new
+                .columns
+                .get(position)
+                .filter(|other| other.name == column.name || !other.hidden)
+                .map(|_| position);
         }
         if !column.hidden {
             return new.position_of(&column.name);
         }
         // A hidden column only tells rows apart, so any key column of its type will do.
-        let in_key = self.key.iter().zip(&new.key).find(|(own, _)| **own == position && self.key.len() == new.key.len());
-        let in_key = in_key.map(|(_, other)| *other).filter(|other| new.columns[*other].data_type == column.data_type);
-        in_key.or_else(|| new.columns.iter().position(|other| other.hidden && other.name == column.name))
+        let in_key = self
+            .key
+            .iter()
+            .zip(&new.key)
+            .find(|(own, _)| **own == position && self.key.len() == new.key.len());
+        let in_key = in_key
+            .map(|(_, other)| *other)
+            .filter(|other| new.columns[*other].data_type == column.data_type);
+        in_key.or_else(|| {
+            new.columns.iter().position(|other| other.hidden && other.name == column.name)
+        })
     }
 
     /// Whether its rows can be retracted in the columns of a replacement: none is lost, and types change only to wider integers.
@@ -53,7 +67,10 @@ impl Relation {
         let is_kept = |column: &ColumnDef| {
             let from = &column.data_type;
             new.position_of(&column.name).map(|at| &new.columns[at].data_type).is_some_and(|to| {
-                from == to || from.is_signed_integer() && to.is_signed_integer() && from.primitive_width() < to.primitive_width()
+                from == to
+                    || from.is_signed_integer()
+                        && to.is_signed_integer()
+                        && from.primitive_width() < to.primitive_width()
             })
         };
         self.columns.iter().filter(|column| !column.hidden).all(is_kept)
@@ -73,7 +90,8 @@ pub enum AcceptedChanges {
 impl AcceptedChanges {
     /// Whether rows with these weights are accepted. `None` stands for inserts.
     pub fn allows(self, weights: Option<&[i64]>) -> bool {
-        self == Self::All || self == Self::Inserts && weights.unwrap_or_default().iter().all(|weight| *weight > 0)
+        self == Self::All
+            || self == Self::Inserts && weights.unwrap_or_default().iter().all(|weight| *weight > 0)
     }
 }
 
@@ -88,8 +106,13 @@ pub struct TableProjection {
 }
 
 impl TableProjection {
-    pub fn new(relation: &Relation, table: &TableDesc, columns: impl IntoIterator<Item = Option<usize>>) -> Self {
-        let weight = Some(relation.columns.len()).filter(|width| *width < table.schema.fields().len());
+    pub fn new(
+        relation: &Relation,
+        table: &TableDesc,
+        columns: impl IntoIterator<Item = Option<usize>>,
+    ) -> Self {
+        let weight =
+            Some(relation.columns.len()).filter(|width| *width < table.schema.fields().len());
         TableProjection { table: table.id, columns: columns.into_iter().collect(), weight }
     }
 }
@@ -119,7 +142,9 @@ impl FragmentGraph {
             OperatorKind::Materialize(_) => !relation.append_only,
             other => other.description().takes_retractions(),
         };
-        let is_plain = |fragment: &Fragment| matches!(fragment.head, FragmentHead::Backfill { .. } | FragmentHead::Receive { .. });
+        let is_plain = |fragment: &Fragment| {
+            matches!(fragment.head, FragmentHead::Backfill { .. } | FragmentHead::Receive { .. })
+        };
         self.fragments.iter().all(is_plain) && self.operators().all(is_general)
     }
 
@@ -127,8 +152,12 @@ impl FragmentGraph {
     pub fn uses_watermarks(&self, relation: &Relation) -> bool {
         let uses = |kind: &OperatorKind| match kind {
             OperatorKind::LateRows(_) => true,
-            OperatorKind::DynamicFilter(filter) => matches!(filter.bound, FilterBound::Watermark(_)),
-            OperatorKind::Sink(sink) => sink.log.as_ref().is_some_and(|log| !log.watermarks.is_empty()),
+            OperatorKind::DynamicFilter(filter) => {
+                matches!(filter.bound, FilterBound::Watermark(_))
+            }
+            OperatorKind::Sink(sink) => {
+                sink.log.as_ref().is_some_and(|log| !log.watermarks.is_empty())
+            }
             _ => false,
         };
         !self.expiries.is_empty() || !relation.time.derived.is_empty() || self.operators().any(uses)
@@ -137,26 +166,45 @@ impl FragmentGraph {
 
 impl Catalog {
     /// The relation whose changes a fragment of `reader` takes in, and their columns.
-    fn streamed_input<'c>(&'c self, reader: &Relation, fragment: FragmentId) -> Option<(&'c Relation, &'c [usize])> {
+    fn streamed_input<'c>(
+        &'c self,
+        reader: &Relation,
+        fragment: FragmentId,
+    ) -> Option<(&'c Relation, &'c [usize])> {
         let graph = &self.jobs.get(&reader.id.into())?.graph;
-        if let FragmentHead::Backfill { upstream, columns, .. } = &graph.fragments.iter().find(|f| f.id == fragment)?.head {
+        if let FragmentHead::Backfill { upstream, columns, .. } =
+            &graph.fragments.iter().find(|f| f.id == fragment)?.head
+        {
             return Some((self.relations.get(upstream)?, columns));
         }
-        graph.edges.iter().filter(|edge| edge.to == fragment && edge.dispatch != Dispatch::Barriers).find_map(|edge| {
-            let input = reader.depends_on.iter().find(|input| self.output_of(**input).map(EdgeFrom::Fragment) == Some(edge.from))?;
-            Some((self.relations.get(input)?.as_ref(), edge.columns.as_slice()))
-        })
+        graph
+            .edges
+            .iter()
+            .filter(|edge| edge.to == fragment && edge.dispatch != Dispatch::Barriers)
+            .find_map(|edge| {
+                let input = reader.depends_on.iter().find(|input| {
+                    self.output_of(**input).map(EdgeFrom::Fragment) == Some(edge.from)
+                })?;
+                Some((self.relations.get(input)?.as_ref(), edge.columns.as_slice()))
+            })
     }
 
     /// What a job must receive if it goes from its plan in this catalog to its plan in `after`.
     pub fn input_differences(&self, after: &Catalog, reader: ObjectId) -> Vec<InputDifference> {
-        let Some((relation, job)) = self.relations.get(&reader).zip(self.jobs.get(&reader.into())) else { return Vec::new() };
+        let Some((relation, job)) = self.relations.get(&reader).zip(self.jobs.get(&reader.into()))
+        else {
+            return Vec::new();
+        };
         let difference = |fragment: &Fragment| {
             let (old, read) = self.streamed_input(relation, fragment.id)?;
-            let (new, now_read) = after.streamed_input(after.relations.get(&reader)?, fragment.id).filter(|(new, _)| new.id != old.id)?;
+            let (new, now_read) = after
+                .streamed_input(after.relations.get(&reader)?, fragment.id)
+                .filter(|(new, _)| new.id != old.id)?;
             let old_table = self.rows_table(old)?;
             let new_table = after.rows_table(new)?;
-            let accepted = if old.watermarked_columns().iter().any(|column| read.contains(column)) && job.graph.uses_watermarks(relation) {
+            let accepted = if old.watermarked_columns().iter().any(|column| read.contains(column))
+                && job.graph.uses_watermarks(relation)
+            {
                 AcceptedChanges::None
             } else if old.append_only && !job.graph.takes_retractions(relation) {
                 AcceptedChanges::Inserts
@@ -172,7 +220,8 @@ impl Catalog {
                 ],
                 accepted,
                 // Otherwise equal rows may be in different vnodes, and would be retracted and inserted again.
-                is_partitioned: accepted == AcceptedChanges::All || placed.is_some() && placed == new_table.distribution_among(now_read),
+                is_partitioned: accepted == AcceptedChanges::All
+                    || placed.is_some() && placed == new_table.distribution_among(now_read),
                 is_divisible: placed.is_none() || placed == new_table.distribution_among(now_read),
             })
         };
@@ -193,7 +242,11 @@ impl Catalog {
     }
 
     /// Staged relations that are built to replace others.
-    pub fn pending_replacements(&self) -> impl Iterator<Item = (&Arc<Relation>, PendingReplacement)> {
-        self.staged.iter().filter_map(|(id, staging)| Some((self.relations.get(id)?, staging.replaces?)))
+    pub fn pending_replacements(
+        &self,
+    ) -> impl Iterator<Item = (&Arc<Relation>, PendingReplacement)> {
+        self.staged
+            .iter()
+            .filter_map(|(id, staging)| Some((self.relations.get(id)?, staging.replaces?)))
     }
 }

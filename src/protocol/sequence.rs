@@ -66,7 +66,18 @@ mod tests {
     fn sequence(increment: i64, min: i64, max: i64, cycles: bool) -> Sequence {
         let start = if increment > 0 { min } else { max };
         let data_type = DataType::Int64;
-        Sequence { data_type, start, increment, min, max, cache: 1, cycles, next: Some(start), is_called: false, owner: None }
+        Sequence {
+            data_type,
+            start,
+            increment,
+            min,
+            max,
+            cache: 1,
+            cycles,
+            next: Some(start),
+            is_called: false,
+            owner: None,
+        }
     }
 
     /// All numbers of a sequence, taken in blocks.
@@ -86,8 +97,14 @@ mod tests {
             assert_eq!(taken(sequence(-3, -5, 3, false), block, 99), [3, 0, -3]);
             assert_eq!(taken(sequence(1, 1, 3, true), block, 7), [1, 2, 3, 1, 2, 3, 1]);
             assert_eq!(taken(sequence(-2, 1, 4, true), block, 5), [4, 2, 4, 2, 4]);
-            assert_eq!(taken(sequence(1, i64::MAX - 1, i64::MAX, false), block, 9), [i64::MAX - 1, i64::MAX]);
-            assert_eq!(taken(sequence(i64::MIN, i64::MIN, i64::MAX, false), block, 9), [i64::MAX, -1]);
+            assert_eq!(
+                taken(sequence(1, i64::MAX - 1, i64::MAX, false), block, 9),
+                [i64::MAX - 1, i64::MAX]
+            );
+            assert_eq!(
+                taken(sequence(i64::MIN, i64::MIN, i64::MAX, false), block, 9),
+                [i64::MAX, -1]
+            );
         }
     }
 
@@ -97,7 +114,10 @@ mod tests {
         s.set(5, true);
         assert_eq!((s.take(1).map(|b| b.first), s.next), (Some(6), Some(7)));
         s.set(10, false);
-        assert_eq!((s.is_called, s.take(5)), (false, Some(SequenceAllocation { first: 10, count: 1 })));
+        assert_eq!(
+            (s.is_called, s.take(5)),
+            (false, Some(SequenceAllocation { first: 10, count: 1 }))
+        );
         assert_eq!(s.take(1), None);
     }
 }

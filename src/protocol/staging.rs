@@ -17,7 +17,10 @@ pub struct StagingOwner {
     pub transaction: u64,
     /// Uncommitted secrets that its connector needs.
     pub secrets: BTreeMap<String, SecretDef>,
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<19, _, _>",
+        serialize_with = "crate::codec::added_in::<19, _, _>"
+    )]
     pub replaces: Option<crate::replacement::PendingReplacement>,
 }
 
@@ -46,7 +49,8 @@ impl Relation {
     /// Whether it has these columns, apart from what was prepared in storage since.
     pub fn has_columns(&self, columns: &[ColumnDef]) -> bool {
         self.columns.split_at_checked(columns.len()).is_some_and(|(known, more)| {
-            known.iter().zip(columns).all(|(a, b)| a == b || a.loosened() == b.loosened()) && more.iter().all(ColumnDef::is_reserved)
+            known.iter().zip(columns).all(|(a, b)| a == b || a.loosened() == b.loosened())
+                && more.iter().all(ColumnDef::is_reserved)
         })
     }
 }
@@ -55,6 +59,10 @@ impl Catalog {
     /// The secrets that a relation's connector can name.
     pub fn secrets_of(&self, relation: ObjectId) -> BTreeMap<String, SecretDef> {
         let staged = self.staged.get(&relation).into_iter().flat_map(|staging| &staging.secrets);
-        self.secrets.iter().chain(staged).map(|(name, secret)| (name.clone(), secret.clone())).collect()
+        self.secrets
+            .iter()
+            .chain(staged)
+            .map(|(name, secret)| (name.clone(), secret.clone()))
+            .collect()
     }
 }

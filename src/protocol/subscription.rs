@@ -49,21 +49,35 @@ impl FeedPosition {
 impl Subscription {
     /// The stored position of a cursor.
     pub fn position(&self, cursor: &str) -> Option<FeedPosition> {
-        Some(FeedPosition { epoch: *self.cursors.get(cursor)?, rows: self.offsets.get(cursor).copied().unwrap_or(0) })
+        Some(FeedPosition {
+            epoch: *self.cursors.get(cursor)?,
+            rows: self.offsets.get(cursor).copied().unwrap_or(0),
+        })
     }
 }
 
 impl Catalog {
     /// The tables whose changes are retained for feeds, each with the epoch up to which they may be discarded.
     pub fn kept_changes(&self, now_ms: u64) -> BTreeMap<TableId, Epoch> {
-        let subscriptions =
-            self.relations.with_key(RelationKey::Subscription).filter_map(|r| r.subscription.as_ref()).map(|s| (s.of, s.retention_ms));
-        let followed = self.followed.iter().filter(|(_, until_ms)| **until_ms > now_ms).map(|(of, _)| (*of, FEED_RETENTION_MS));
+        let subscriptions = self
+            .relations
+            .with_key(RelationKey::Subscription)
+            .filter_map(|r| r.subscription.as_ref())
+            .map(|s| (s.of, s.retention_ms));
+        let followed = self
+            .followed
+            .iter()
+            .filter(|(_, until_ms)| **until_ms > now_ms)
+            .map(|(of, _)| (*of, FEED_RETENTION_MS));
         let mut kept: BTreeMap<TableId, Epoch> = BTreeMap::new();
         for (of, retention_ms) in subscriptions.chain(followed) {
             let oldest = Epoch::from_millis(now_ms.saturating_sub(retention_ms));
-            let replaced = std::iter::successors(self.predecessor(of), |later| self.predecessor(later.relation.id));
-            let replaced = replaced.take_while(|old| old.continues_feed && old.epoch > oldest).map(|old| old.table.id);
+            let replaced = std::iter::successors(self.predecessor(of), |later| {
+                self.predecessor(later.relation.id)
+            });
+            let replaced = replaced
+                .take_while(|old| old.continues_feed && old.epoch > oldest)
+                .map(|old| old.table.id);
             for table in self.relations.get(&of).and_then(|r| r.table).into_iter().chain(replaced) {
                 kept.entry(table).and_modify(|epoch| *epoch = oldest.min(*epoch)).or_insert(oldest);
             }
@@ -76,7 +90,9 @@ impl Catalog {
         let kept = std::cell::LazyCell::new(|| self.kept_changes(now_ms));
         self.replaced
             .iter()
-            .filter(|(id, old)| !self.relations.contains_key(id) && !kept.contains_key(&old.table.id))
+            .filter(|(id, old)| {
+                !self.relations.contains_key(id) && !kept.contains_key(&old.table.id)
+            })
             .map(|(id, _)| *id)
             .collect()
     }

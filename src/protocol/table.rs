@@ -15,7 +15,10 @@ pub struct KeyColumn {
     /// NULLs before all values.
     pub nulls_first: bool,
     /// See [`KeyField::is_canonical`].
-    #[serde(deserialize_with = "crate::codec::since::<21, _, _>", serialize_with = "crate::codec::added_in::<21, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<21, _, _>",
+        serialize_with = "crate::codec::added_in::<21, _, _>"
+    )]
     pub is_canonical: bool,
 }
 
@@ -61,12 +64,18 @@ impl TableDesc {
 
     /// Whether a `numeric` of any scale finds the keys that equal it.
     pub fn has_canonical_numbers(&self) -> bool {
-        self.key.iter().all(|key| key.is_canonical || *self.schema.field(key.column).data_type() != eddyline_types::sql_types::NUMERIC)
+        self.key.iter().all(|key| {
+            key.is_canonical
+                || *self.schema.field(key.column).data_type() != eddyline_types::sql_types::NUMERIC
+        })
     }
 
     /// Where the distribution key is among some columns; `None` if a part of it is missing.
     pub fn distribution_among(&self, columns: &[usize]) -> Option<Vec<usize>> {
-        self.key[..self.distribution].iter().map(|key| columns.iter().position(|column| *column == key.column)).collect()
+        self.key[..self.distribution]
+            .iter()
+            .map(|key| columns.iter().position(|column| *column == key.column))
+            .collect()
     }
 
     /// Positions of the key columns.

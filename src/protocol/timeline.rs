@@ -24,16 +24,24 @@ pub struct TimelineFork {
 impl Catalog {
     /// Whether a reader at this epoch may have seen commits that a restore has discarded.
     pub fn is_abandoned(&self, table: TableId, epoch: Epoch) -> bool {
-        self.forks.iter().any(|fork| epoch <= fork.epoch && fork.committed.get(&table).is_some_and(|last| *last < epoch))
+        self.forks.iter().any(|fork| {
+            epoch <= fork.epoch && fork.committed.get(&table).is_some_and(|last| *last < epoch)
+        })
     }
 
     /// The position that a sink's target must not have passed, until that is confirmed.
     pub fn unconfirmed_log_end(&self, sink: ObjectId) -> Option<i64> {
-        self.forks.iter().filter(|fork| !fork.confirmed_sinks.contains(&sink)).find_map(|fork| fork.log_ends.get(&sink).copied())
+        self.forks
+            .iter()
+            .filter(|fork| !fork.confirmed_sinks.contains(&sink))
+            .find_map(|fork| fork.log_ends.get(&sink).copied())
     }
 
     /// The position and epoch at which each later timeline starts in a sink's log.
     pub fn timelines_of(&self, sink: ObjectId) -> Vec<(i64, Epoch)> {
-        self.forks.iter().filter_map(|fork| Some((*fork.log_ends.get(&sink)?, fork.epoch))).collect()
+        self.forks
+            .iter()
+            .filter_map(|fork| Some((*fork.log_ends.get(&sink)?, fork.epoch)))
+            .collect()
     }
 }

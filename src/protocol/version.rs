@@ -34,7 +34,10 @@ pub struct SstTable {
     pub last_key: Vec<u8>,
     pub rows: u64,
     /// Read it with [`SstInfo::size_of`].
-    #[serde(deserialize_with = "crate::codec::since::<18, _, _>", serialize_with = "crate::codec::added_in::<18, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<18, _, _>",
+        serialize_with = "crate::codec::added_in::<18, _, _>"
+    )]
     pub size: Option<SectionSize>,
 }
 
@@ -77,12 +80,21 @@ pub struct VersionDelta {
     #[serde(deserialize_with = "crate::codec::since::<5, _, _>")]
     pub history: Vec<(TableId, Epoch)>,
     /// The rows of a small checkpoint, for the memtable.
-    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<17, _, _>",
+        serialize_with = "crate::codec::added_in::<17, _, _>"
+    )]
     pub logged: Vec<Arc<LoggedBlock>>,
     /// The blocks that leave the memtable, because `added` has their rows.
-    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<17, _, _>",
+        serialize_with = "crate::codec::added_in::<17, _, _>"
+    )]
     pub flushed: Option<Range<u64>>,
-    #[serde(deserialize_with = "crate::codec::since::<18, _, _>", serialize_with = "crate::codec::added_in::<18, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<18, _, _>",
+        serialize_with = "crate::codec::added_in::<18, _, _>"
+    )]
     pub vacuum: Option<VacuumStep>,
 }
 
@@ -101,15 +113,27 @@ pub struct StoreVersion {
     #[serde(deserialize_with = "crate::codec::since::<5, _, _>")]
     pub history: PersistentMap<TableId, Epoch>,
     /// Which files commits may still add.
-    #[serde(deserialize_with = "crate::codec::since::<11, _, _>", serialize_with = "crate::codec::added_in::<11, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<11, _, _>",
+        serialize_with = "crate::codec::added_in::<11, _, _>"
+    )]
     pub fence: CommitFence,
     /// The codec version that all nodes read, which decides the format of new files. 0 before version 16.
-    #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<16, _, _>",
+        serialize_with = "crate::codec::added_in::<16, _, _>"
+    )]
     pub codec: u8,
     /// Committed rows that are in no file yet.
-    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<17, _, _>",
+        serialize_with = "crate::codec::added_in::<17, _, _>"
+    )]
     pub memtable: Memtable,
-    #[serde(deserialize_with = "crate::codec::since::<18, _, _>", serialize_with = "crate::codec::added_in::<18, _, _>")]
+    #[serde(
+        deserialize_with = "crate::codec::since::<18, _, _>",
+        serialize_with = "crate::codec::added_in::<18, _, _>"
+    )]
     pub vacuum: VacuumProgress,
 }
 
@@ -121,8 +145,13 @@ impl SstInfo {
 
     /// The size of one of its parts. Before codec version 18 it is estimated from the row counts.
     pub fn size_of(&self, part: &SstTable) -> SectionSize {
-        let share = |total: u64| (u128::from(total) * u128::from(part.rows) / u128::from(self.rows.max(1))) as u64;
-        part.size.unwrap_or_else(|| SectionSize { bytes: share(self.size_bytes), tombstones: share(self.tombstones) })
+        let share = |total: u64| {
+            (u128::from(total) * u128::from(part.rows) / u128::from(self.rows.max(1))) as u64
+        };
+        part.size.unwrap_or_else(|| SectionSize {
+            bytes: share(self.size_bytes),
+            tombstones: share(self.tombstones),
+        })
     }
 
     /// Removes some tables from the file's metadata. Returns whether others are left.
@@ -154,7 +183,9 @@ impl StoreVersion {
         self.id += 1;
         let levels = Arc::make_mut(&mut self.levels);
         levels.resize(levels.len().max(1), Vec::new());
-        levels.iter_mut().for_each(|level| level.retain_mut(|file| Arc::make_mut(file).exclude(&[table])));
+        levels
+            .iter_mut()
+            .for_each(|level| level.retain_mut(|file| Arc::make_mut(file).exclude(&[table])));
         levels[0].extend(files.into_iter().map(Arc::new));
     }
 
@@ -165,7 +196,11 @@ impl StoreVersion {
 
     /// A new file of the delta that the fence does not admit: it may have been deleted. Files that only change their level are not new.
     pub fn fenced_file<'d>(&self, delta: &'d VersionDelta) -> Option<&'d String> {
-        delta.added.iter().map(|(_, file)| &file.object).find(|object| !self.fence.admits(object) && !delta.removed.contains(object))
+        delta
+            .added
+            .iter()
+            .map(|(_, file)| &file.object)
+            .find(|object| !self.fence.admits(object) && !delta.removed.contains(object))
     }
 
     /// The version after a delta. Files named in `removed` that are not there are an error of the caller (a compaction
@@ -175,11 +210,17 @@ impl StoreVersion {
         next.id += 1;
         delta.logged.iter().for_each(|block| next.memtable.push(block.clone()));
         match delta.vacuum {
-            Some(VacuumStep::Request) => (next.vacuum.requested, next.vacuum.flush_below) = (next.id, next.memtable.sequence().end),
-            Some(VacuumStep::Complete(request)) => next.vacuum.completed = next.vacuum.completed.max(request),
+            Some(VacuumStep::Request) => {
+                (next.vacuum.requested, next.vacuum.flush_below) =
+                    (next.id, next.memtable.sequence().end)
+            }
+            Some(VacuumStep::Complete(request)) => {
+                next.vacuum.completed = next.vacuum.completed.max(request)
+            }
             None => {}
         }
-        let changes_files = !delta.added.is_empty() || !delta.removed.is_empty() || delta.flushed.is_some();
+        let changes_files =
+            !delta.added.is_empty() || !delta.removed.is_empty() || delta.flushed.is_some();
         if changes_files {
             next.apply_files(delta)?;
         }
@@ -188,7 +229,9 @@ impl StoreVersion {
             *slot = (*slot).max(*epoch);
         }
         // A compaction may end after its table was dropped.
-        for (table, first) in delta.history.iter().filter(|(table, _)| next.committed.contains_key(table)) {
+        for (table, first) in
+            delta.history.iter().filter(|(table, _)| next.committed.contains_key(table))
+        {
             let slot = next.history.entry(*table).or_insert(*first);
             if delta.committed.is_empty() {
                 *slot = (*slot).max(*first);
@@ -202,7 +245,8 @@ impl StoreVersion {
             }
         }
         if !next.dropped.is_empty() && (changes_files || !delta.dropped.is_empty()) {
-            let live: BTreeSet<TableId> = next.files().flat_map(|f| f.tables.iter().map(|t| t.table)).collect();
+            let live: BTreeSet<TableId> =
+                next.files().flat_map(|f| f.tables.iter().map(|t| t.table)).collect();
             next.dropped.retain(|t| live.contains(t));
         }
         Some(next)
@@ -211,14 +255,17 @@ impl StoreVersion {
     fn apply_files(&mut self, delta: &VersionDelta) -> Option<()> {
         let levels = Arc::make_mut(&mut self.levels);
         for name in &delta.removed {
-            levels.iter_mut().find_map(|level| level.iter().position(|sst| sst.object == *name).map(|at| level.remove(at)))?;
+            levels.iter_mut().find_map(|level| {
+                level.iter().position(|sst| sst.object == *name).map(|at| level.remove(at))
+            })?;
         }
         let uploads = || delta.added.iter().filter(|(level, _)| *level == 0);
         let mut newer_files = 0;
         if let Some(flushed) = &delta.flushed {
             newer_files = self.memtable.remove(flushed)?;
         } else if uploads().next().is_some() {
-            let tables: BTreeSet<TableId> = uploads().flat_map(|(_, file)| &file.tables).map(|part| part.table).collect();
+            let tables: BTreeSet<TableId> =
+                uploads().flat_map(|(_, file)| &file.tables).map(|part| part.table).collect();
             self.memtable.add_files(uploads().count(), |table| tables.contains(&table));
         }
         for (level, sst) in &delta.added {

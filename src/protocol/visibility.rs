@@ -14,7 +14,11 @@ impl Catalog {
     /// Whether a user may read the rows of a relation: SELECT on it, and USAGE on its schema.
     pub fn may_select(&self, user: &str, relation: &Relation) -> bool {
         self.has_privilege(user, Privilege::Select, &PrivilegeObject::Relation(relation.id))
-            && self.has_privilege(user, Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone()))
+            && self.has_privilege(
+                user,
+                Privilege::Usage,
+                &PrivilegeObject::Schema(relation.schema_name.clone()),
+            )
     }
 
     /// Whether a user may read a job's output and every row that enters the job. The rows of a materialized view also carry keys of its own
@@ -22,7 +26,10 @@ impl Catalog {
     pub fn may_see_inputs(&self, user: &str, job: ObjectId) -> bool {
         let hides_keys = |input: &Relation| {
             input.kind == RelationKind::MaterializedView
-                && input.columns.iter().any(|column| column.hidden && !column.name.starts_with(ROW_ID))
+                && input
+                    .columns
+                    .iter()
+                    .any(|column| column.hidden && !column.name.starts_with(ROW_ID))
         };
         self.may_select_upstream(user, job, |relation| relation.id == job || hides_keys(relation))
     }
@@ -32,14 +39,21 @@ impl Catalog {
         self.may_select_upstream(user, job, |_| true)
     }
 
-    fn may_select_upstream(&self, user: &str, job: ObjectId, exposes_inputs: impl Fn(&Relation) -> bool) -> bool {
+    fn may_select_upstream(
+        &self,
+        user: &str,
+        job: ObjectId,
+        exposes_inputs: impl Fn(&Relation) -> bool,
+    ) -> bool {
         if self.is_superuser(user) {
             return true;
         }
         let mut pending = vec![job];
         let mut seen = BTreeSet::new();
         while let Some(id) = pending.pop() {
-            let Some(relation) = self.relations.get(&id).filter(|relation| self.may_select(user, relation)) else {
+            let Some(relation) =
+                self.relations.get(&id).filter(|relation| self.may_select(user, relation))
+            else {
                 return false;
             };
             if exposes_inputs(relation) {
@@ -53,7 +67,9 @@ impl Catalog {
     fn row_inputs<'c>(&'c self, job: &'c Relation) -> impl Iterator<Item = ObjectId> + 'c {
         let inputs = job.depends_on.iter().filter(|id| Some(**id) != job.target_table());
         inputs.filter_map(|id| self.relations.get(id)).filter_map(|input| match input.kind {
-            RelationKind::Table | RelationKind::MaterializedView | RelationKind::Source => Some(input.id),
+            RelationKind::Table | RelationKind::MaterializedView | RelationKind::Source => {
+                Some(input.id)
+            }
             RelationKind::Index => input.index.as_ref().map(|index| index.table),
             RelationKind::View
             | RelationKind::Sink

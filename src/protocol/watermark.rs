@@ -64,7 +64,10 @@ impl Watermark {
 
     /// Without what a node of an older release cannot read.
     pub fn for_codec(&self, codec: u8) -> Watermark {
-        Watermark { lateness: if codec < EVENT_TIME_CODEC { 0 } else { self.lateness }, ..self.clone() }
+        Watermark {
+            lateness: if codec < EVENT_TIME_CODEC { 0 } else { self.lateness },
+            ..self.clone()
+        }
     }
 
     /// Adds further inputs.

@@ -8,8 +8,12 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::fence::CommitFence;
 use eddyline_protocol::node::NodeInfo;
 use eddyline_protocol::staging::StagingOwner;
-use eddyline_protocol::{Catalog, FragmentGraph, JobStatus, Relation, StoreVersion, VersionDelta, codec};
-use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
+use eddyline_protocol::{
+    Catalog, FragmentGraph, JobStatus, Relation, StoreVersion, VersionDelta, codec,
+};
+use eddyline_types::{
+    DomainId, Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState,
+};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -132,7 +136,14 @@ pub struct NewRelation {
 impl NewRelation {
     /// A relation without sequences that is created outside a transaction.
     pub fn new(relation: Relation, graph: Option<FragmentGraph>, parallelism: u32) -> Self {
-        NewRelation { relation, graph, parallelism, sequences: Vec::new(), staging: None, options: Default::default() }
+        NewRelation {
+            relation,
+            graph,
+            parallelism,
+            sequences: Vec::new(),
+            staging: None,
+            options: Default::default(),
+        }
     }
 }
 
@@ -213,15 +224,25 @@ impl ChangeRejection {
         let mut error = match self.code {
             RejectionCode::DuplicateTable => Error::user(SqlState::DUPLICATE_TABLE, &self.message),
             RejectionCode::UndefinedTable => Error::user(SqlState::UNDEFINED_TABLE, &self.message),
-            RejectionCode::UndefinedSchema => Error::user(SqlState::INVALID_SCHEMA_NAME, &self.message),
-            RejectionCode::DependentObjects => Error::user(SqlState::DEPENDENT_OBJECTS, &self.message),
+            RejectionCode::UndefinedSchema => {
+                Error::user(SqlState::INVALID_SCHEMA_NAME, &self.message)
+            }
+            RejectionCode::DependentObjects => {
+                Error::user(SqlState::DEPENDENT_OBJECTS, &self.message)
+            }
             RejectionCode::DuplicateObject => Error::user(SqlState("42710"), &self.message),
             RejectionCode::UndefinedObject => Error::user(SqlState("42704"), &self.message),
-            RejectionCode::NotReady => Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, &self.message),
-            RejectionCode::Changed => Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, &self.message),
+            RejectionCode::NotReady => {
+                Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, &self.message)
+            }
+            RejectionCode::Changed => {
+                Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, &self.message)
+            }
             RejectionCode::Deposed | RejectionCode::Fenced => Error::unavailable(&self.message),
             RejectionCode::DuplicateDatabase => Error::user(SqlState("42P04"), &self.message),
-            RejectionCode::UndefinedDatabase => Error::user(SqlState::INVALID_CATALOG_NAME, &self.message),
+            RejectionCode::UndefinedDatabase => {
+                Error::user(SqlState::INVALID_CATALOG_NAME, &self.message)
+            }
             RejectionCode::InvalidGrant => Error::user(SqlState("0LP01"), &self.message),
             RejectionCode::Stale | RejectionCode::BrokenGraph => Error::internal(&self.message),
         };
@@ -281,12 +302,20 @@ impl MetaCommand {
 
     /// Reads bytes of the log; anything unexpected is an error of kind `Corruption`.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
-        let envelope = CommandEnvelope::decode(bytes).map_err(|e| Error::corruption(format!("meta command cannot be decoded: {e}")))?;
+        let envelope = CommandEnvelope::decode(bytes)
+            .map_err(|e| Error::corruption(format!("meta command cannot be decoded: {e}")))?;
         if envelope.format > FORMAT {
-            return Err(Error::corruption(format!("a meta command {} (format {})", codec::NEWER, envelope.format)));
+            return Err(Error::corruption(format!(
+                "a meta command {} (format {})",
+                codec::NEWER,
+                envelope.format
+            )));
         }
         if envelope.format != FORMAT {
-            return Err(Error::corruption(format!("meta command has format {}, this program reads {FORMAT}", envelope.format)));
+            return Err(Error::corruption(format!(
+                "meta command has format {}, this program reads {FORMAT}",
+                envelope.format
+            )));
         }
         let changes = envelope.items.iter().map(decode_change).collect::<Result<_>>()?;
         Ok(MetaCommand { term: envelope.term, changes })
@@ -296,15 +325,21 @@ impl MetaCommand {
 fn encode_change(change: &MetaChange) -> Result<EncodedChange> {
     let (kind, payload) = match change {
         MetaChange::CreateRelation(new) => (kind::CREATE_RELATION, codec::encode(new)?),
-        MetaChange::SetJobStatus { jobs, status } => (kind::SET_JOB_STATUS, codec::encode(&(jobs, status))?),
+        MetaChange::SetJobStatus { jobs, status } => {
+            (kind::SET_JOB_STATUS, codec::encode(&(jobs, status))?)
+        }
         MetaChange::DropRelations { ids } => (kind::DROP_RELATIONS, codec::encode(ids)?),
         MetaChange::CommitEpoch(commit) => (kind::COMMIT_EPOCH, codec::encode(commit)?),
         MetaChange::CommitCompaction { delta } => (kind::COMMIT_COMPACTION, codec::encode(delta)?),
         MetaChange::Catalog(change) => (kind::CATALOG, codec::encode(change)?),
         MetaChange::Register { node, info } => (kind::REGISTER, codec::encode(&(node, info))?),
-        MetaChange::Bootstrap { cluster, key } => (kind::BOOTSTRAP, codec::encode(&(cluster, key))?),
+        MetaChange::Bootstrap { cluster, key } => {
+            (kind::BOOTSTRAP, codec::encode(&(cluster, key))?)
+        }
         MetaChange::Remove { node } => (kind::REMOVE, codec::encode(node)?),
-        MetaChange::Restore { state, cluster, key } => (kind::RESTORE, codec::encode(&(state, cluster, key))?),
+        MetaChange::Restore { state, cluster, key } => {
+            (kind::RESTORE, codec::encode(&(state, cluster, key))?)
+        }
         MetaChange::AdvanceFence(fence) => (kind::ADVANCE_FENCE, codec::encode(fence)?),
         MetaChange::EnableCodec(version) => (kind::ENABLE_CODEC, codec::encode(version)?),
         MetaChange::Migrate(migration) => (kind::MIGRATE, codec::encode(migration)?),
@@ -345,7 +380,10 @@ fn decode_change(item: &EncodedChange) -> Result<MetaChange> {
         kind::LEAD => MetaChange::Lead { node: codec::decode(bytes)? },
         kind::RESERVE_EPOCHS => MetaChange::ReserveEpochs { upto: codec::decode(bytes)? },
         other => {
-            return Err(Error::corruption(format!("a meta command {} (kind {other})", codec::NEWER)));
+            return Err(Error::corruption(format!(
+                "a meta command {} (kind {other})",
+                codec::NEWER
+            )));
         }
     })
 }
@@ -360,9 +398,14 @@ mod tests {
             term: 7,
             changes: vec![
                 MetaChange::ReserveEpochs { upto: Epoch(9) },
-                MetaChange::SetJobStatus { jobs: vec![JobId(3)], status: JobStatus::Quarantined { reason: "no".into() } },
+                MetaChange::SetJobStatus {
+                    jobs: vec![JobId(3)],
+                    status: JobStatus::Quarantined { reason: "no".into() },
+                },
                 MetaChange::DropRelations { ids: vec![ObjectId(1), ObjectId(2)] },
-                MetaChange::CommitCompaction { delta: VersionDelta { removed: vec!["a".into()], ..Default::default() } },
+                MetaChange::CommitCompaction {
+                    delta: VersionDelta { removed: vec!["a".into()], ..Default::default() },
+                },
             ],
         };
         assert_eq!(MetaCommand::decode(&command.encode().unwrap()).unwrap(), command);
@@ -370,11 +413,19 @@ mod tests {
 
     #[test]
     fn garbage_newer_kinds_and_truncation_are_corruption() {
-        let bytes = MetaCommand { term: 1, changes: vec![MetaChange::ReserveEpochs { upto: Epoch(9) }] }.encode().unwrap();
+        let bytes =
+            MetaCommand { term: 1, changes: vec![MetaChange::ReserveEpochs { upto: Epoch(9) }] }
+                .encode()
+                .unwrap();
         for bad in [&bytes[..bytes.len() - 1], b"\xff\xff\xff", &[]] {
             assert!(MetaCommand::decode(bad).is_err(), "{bad:?}");
         }
-        let newer = CommandEnvelope { format: FORMAT, term: 1, items: vec![EncodedChange { kind: 99, payload: vec![] }] }.encode_to_vec();
+        let newer = CommandEnvelope {
+            format: FORMAT,
+            term: 1,
+            items: vec![EncodedChange { kind: 99, payload: vec![] }],
+        }
+        .encode_to_vec();
         assert!(MetaCommand::decode(&newer).unwrap_err().message().contains("newer release"));
         let newer = CommandEnvelope { format: 2, term: 1, items: vec![] }.encode_to_vec();
         assert!(MetaCommand::decode(&newer).unwrap_err().message().contains("format 2"));

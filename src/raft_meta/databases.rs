@@ -7,9 +7,16 @@ use eddyline_protocol::database::{DatabaseDef, split_schema, stored_schema};
 use eddyline_types::ObjectId;
 
 impl MetaState {
-    pub(crate) fn create_database(&mut self, name: &str, owner: &str) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn create_database(
+        &mut self,
+        name: &str,
+        owner: &str,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         if self.catalog.has_database(name) {
-            return Err(ChangeRejection::new(RejectionCode::DuplicateDatabase, format!("database \"{name}\" already exists")));
+            return Err(ChangeRejection::new(
+                RejectionCode::DuplicateDatabase,
+                format!("database \"{name}\" already exists"),
+            ));
         }
         let oid = FIRST_OID + self.next_object;
         self.next_object += 1;
@@ -24,17 +31,27 @@ impl MetaState {
 
     pub(crate) fn drop_database(&mut self, name: &str) -> Result<ChangeOutcome, ChangeRejection> {
         if !self.catalog.databases.contains_key(name) {
-            return Err(ChangeRejection::new(RejectionCode::UndefinedDatabase, format!("database \"{name}\" does not exist")));
+            return Err(ChangeRejection::new(
+                RejectionCode::UndefinedDatabase,
+                format!("database \"{name}\" does not exist"),
+            ));
         }
         let is_inside = |schema: &str| split_schema(schema).0 == name;
-        let ids: Vec<ObjectId> = self.catalog.relations.values().filter(|r| is_inside(&r.schema_name)).map(|r| r.id).collect();
+        let ids: Vec<ObjectId> = self
+            .catalog
+            .relations
+            .values()
+            .filter(|r| is_inside(&r.schema_name))
+            .map(|r| r.id)
+            .collect();
         self.drop_relations(&ids)?;
         let catalog = self.change_catalog();
         catalog.databases.remove(name);
         catalog.schemas.retain(|schema| !is_inside(schema));
         catalog.schema_owners.retain(|schema, _| !is_inside(schema));
         catalog.default_privileges.retain(|default_privileges, _| {
-            !default_privileges.schema.as_deref().is_some_and(is_inside) && default_privileges.database.as_deref() != Some(name)
+            !default_privileges.schema.as_deref().is_some_and(is_inside)
+                && default_privileges.database.as_deref() != Some(name)
         });
         catalog.remove_orphaned_acls();
         Ok(ChangeOutcome::Done)

@@ -5,7 +5,8 @@
 
 use crate::command::MetaCommand;
 use crate::coordinator::{
-    BarrierCoordinator, BuildTarget, ClockReading, CoordinatorEffect, CoordinatorEvent, MetaReply, MetricSample, ReplyTicket,
+    BarrierCoordinator, BuildTarget, ClockReading, CoordinatorEffect, CoordinatorEvent, MetaReply,
+    MetricSample, ReplyTicket,
 };
 use crate::raft::RaftNode;
 use crate::request::{MetaRequest, MetaResponse};
@@ -130,8 +131,14 @@ impl CoordinatorDriver {
         let mut lag_check = Box::pin(clock::sleep(LAG_CHECK_INTERVAL));
         let (mut tick, mut tick_us) = (Box::pin(clock::sleep(Duration::ZERO)), None);
         while !self.coordinator.is_stopped() {
-            if let Some(due_us) = self.coordinator.next_deadline_us().filter(|due_us| tick_us.is_none_or(|set_us| *due_us < set_us)) {
-                tick.set(clock::sleep(Duration::from_micros(due_us.saturating_sub(now().mono_us).max(SHORTEST_SLEEP_US))));
+            if let Some(due_us) = self
+                .coordinator
+                .next_deadline_us()
+                .filter(|due_us| tick_us.is_none_or(|set_us| *due_us < set_us))
+            {
+                tick.set(clock::sleep(Duration::from_micros(
+                    due_us.saturating_sub(now().mono_us).max(SHORTEST_SLEEP_US),
+                )));
                 tick_us = Some(due_us);
             }
             tokio::select! {
@@ -180,15 +187,23 @@ impl CoordinatorDriver {
             NodeEvent::Up { node, executor } => {
                 // Discard the effects meant for the node's previous connection.
                 self.executors.remove(&node);
-                self.step(CoordinatorEvent::NodeDown { node, error: Error::unavailable(format!("compute node {node} restarted")) });
+                self.step(CoordinatorEvent::NodeDown {
+                    node,
+                    error: Error::unavailable(format!("compute node {node} restarted")),
+                });
                 self.executors.insert(node, executor);
                 self.step(CoordinatorEvent::NodeUp { node });
             }
             NodeEvent::Down { node, error } => {
                 self.executors.remove(&node);
-                self.step(CoordinatorEvent::NodeDown { node, error: error.context(format!("compute node {node} is unavailable")) });
+                self.step(CoordinatorEvent::NodeDown {
+                    node,
+                    error: error.context(format!("compute node {node} is unavailable")),
+                });
             }
-            NodeEvent::Reported { node, event } => self.step(CoordinatorEvent::Executor { node, event }),
+            NodeEvent::Reported { node, event } => {
+                self.step(CoordinatorEvent::Executor { node, event })
+            }
         }
     }
 
@@ -199,7 +214,9 @@ impl CoordinatorDriver {
                 MetaResponse::Status(Box::new(self.status()))
             }
             MetaRequest::Barriers => MetaResponse::Barriers(self.coordinator.history()),
-            MetaRequest::DmlNodeOf { job } => MetaResponse::Queue(self.coordinator.dml_node_of(job)),
+            MetaRequest::DmlNodeOf { job } => {
+                MetaResponse::Queue(self.coordinator.dml_node_of(job))
+            }
             ask => {
                 self.next_ticket += 1;
                 if ask.is_answered() {
@@ -225,7 +242,11 @@ impl CoordinatorDriver {
             domains: self.coordinator.domains(),
             ready: self.coordinator.is_ready(),
             halted: self.coordinator.halted().map(Error::to_string),
-            heard_ms: self.heard.iter().map(|(node, at)| (*node, at.elapsed().as_millis() as u64)).collect(),
+            heard_ms: self
+                .heard
+                .iter()
+                .map(|(node, at)| (*node, at.elapsed().as_millis() as u64))
+                .collect(),
         }
     }
 
@@ -283,7 +304,9 @@ impl CoordinatorDriver {
                 .unwrap_or_else(|| Err(Error::unavailable("the shards were not built in time")))
         });
         self.work.push(Box::pin(async move {
-            let result = task.await.unwrap_or_else(|e| Err(Error::internal(format!("building shards failed: {e}"))));
+            let result = task
+                .await
+                .unwrap_or_else(|e| Err(Error::internal(format!("building shards failed: {e}"))));
             CoordinatorEvent::BuildDone { node, target, result }
         }));
     }
@@ -310,7 +333,8 @@ impl CoordinatorDriver {
                 // One command at a time is in flight, so versions come in order.
                 store.install(state.version.clone());
             }
-            metrics::histogram!("eddyline_raft_commit_seconds").record((clock::monotonic_nanos() - started) as f64 / 1e9);
+            metrics::histogram!("eddyline_raft_commit_seconds")
+                .record((clock::monotonic_nanos() - started) as f64 / 1e9);
             (result, state)
         });
         let raft = self.raft.clone();
@@ -328,17 +352,25 @@ impl CoordinatorDriver {
 
 fn observe(observation: MetricSample) {
     match observation {
-        MetricSample::Checkpoint { micros } => metrics::histogram!("eddyline_checkpoint_duration_seconds").record(micros as f64 / 1e6),
+        MetricSample::Checkpoint { micros } => {
+            metrics::histogram!("eddyline_checkpoint_duration_seconds").record(micros as f64 / 1e6)
+        }
         MetricSample::Rollback => metrics::counter!("eddyline_domain_rollbacks_total").increment(1),
-        MetricSample::Quarantine => metrics::counter!("eddyline_domain_quarantines_total").increment(1),
+        MetricSample::Quarantine => {
+            metrics::counter!("eddyline_domain_quarantines_total").increment(1)
+        }
     }
 }
 
 /// How old the newest visible epoch of a job is when it becomes visible.
 fn record_freshness(old: &Frontiers, new: &Frontiers) {
     let now_ms = clock::unix_millis();
-    for (job, frontier) in new.jobs.changes_since(&old.jobs).filter_map(|(job, frontier)| Some((job, frontier?))) {
-        if old.jobs.get(&job).is_none_or(|f| f.collected != frontier.collected) && frontier.collected.0 > 0 {
+    for (job, frontier) in
+        new.jobs.changes_since(&old.jobs).filter_map(|(job, frontier)| Some((job, frontier?)))
+    {
+        if old.jobs.get(&job).is_none_or(|f| f.collected != frontier.collected)
+            && frontier.collected.0 > 0
+        {
             let seconds = now_ms.saturating_sub(frontier.collected.millis()) as f64 / 1e3;
             metrics::gauge!("eddyline_freshness_seconds", "job" => job.to_string()).set(seconds);
         }

@@ -29,7 +29,11 @@ impl EpochAllocator {
     pub fn next(&mut self, now_ms: u64) -> Option<Epoch> {
         // After a restart the clock is behind, and all commits would share one timestamp, from which no subscriber could resume.
         let last_ms = self.last.millis();
-        let next = self.last.next(if now_ms < last_ms && last_ms < self.distinct_until_ms { last_ms + 1 } else { now_ms });
+        let next = self.last.next(if now_ms < last_ms && last_ms < self.distinct_until_ms {
+            last_ms + 1
+        } else {
+            now_ms
+        });
         if next > self.reserved {
             return None;
         }
@@ -45,7 +49,8 @@ impl EpochAllocator {
     /// The end of a range worth reserving now, if the present one is about to run out.
     pub fn wanted(&self, now_ms: u64) -> Option<Epoch> {
         let base = self.last.millis().max(now_ms);
-        (self.reserved < Epoch::from_millis(base + LOW_MS)).then(|| Epoch::from_millis(base + AHEAD_MS))
+        (self.reserved < Epoch::from_millis(base + LOW_MS))
+            .then(|| Epoch::from_millis(base + AHEAD_MS))
     }
 
     /// A reservation was committed.

@@ -17,92 +17,154 @@ use std::sync::Arc;
 const KEPT_FAILURES: usize = 100;
 
 fn duplicate(kind: &str, name: &str) -> ChangeRejection {
-    ChangeRejection::new(RejectionCode::DuplicateObject, format!("{kind} \"{name}\" already exists"))
+    ChangeRejection::new(
+        RejectionCode::DuplicateObject,
+        format!("{kind} \"{name}\" already exists"),
+    )
 }
 
 fn undefined(kind: &str, name: &str) -> ChangeRejection {
-    ChangeRejection::new(RejectionCode::UndefinedObject, format!("{kind} \"{name}\" does not exist"))
+    ChangeRejection::new(
+        RejectionCode::UndefinedObject,
+        format!("{kind} \"{name}\" does not exist"),
+    )
 }
 
 fn missing(id: ObjectId) -> ChangeRejection {
-    ChangeRejection::new(RejectionCode::UndefinedTable, format!("relation with ID {id} does not exist"))
+    ChangeRejection::new(
+        RejectionCode::UndefinedTable,
+        format!("relation with ID {id} does not exist"),
+    )
 }
 
 fn in_use(what: String, detail: String) -> ChangeRejection {
     let message = format!("cannot drop {what} because other objects depend on it");
-    ChangeRejection { detail: Some(detail), ..ChangeRejection::new(RejectionCode::DependentObjects, message) }
+    ChangeRejection {
+        detail: Some(detail),
+        ..ChangeRejection::new(RejectionCode::DependentObjects, message)
+    }
 }
 
 impl MetaState {
-    pub(crate) fn change_objects(&mut self, change: &CatalogChange) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn change_objects(
+        &mut self,
+        change: &CatalogChange,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         use CatalogChange as C;
         let catalog = &self.catalog;
         match change {
-            C::CreateSchema(name) if catalog.schemas.contains(name) => Err(duplicate("schema", name)),
+            C::CreateSchema(name) if catalog.schemas.contains(name) => {
+                Err(duplicate("schema", name))
+            }
             C::CreateSchema(name) => self.edit(|catalog| catalog.schemas.push(name.clone())),
             C::DropSchema(name) => self.drop_schema(name),
             C::SetSecret(name, secret, replace) => self.set_secret(name, secret, *replace),
             C::DropSecret(name) => self.drop_secret(name),
-            C::CreateConnection(name, _) if catalog.connections.contains_key(name) => Err(duplicate("connection", name)),
-            C::CreateConnection(name, connection) => self.edit(|catalog| catalog.connections.insert(name.clone(), connection.clone())),
-            C::DropConnection(name) if !catalog.connections.contains_key(name) => Err(undefined("connection", name)),
+            C::CreateConnection(name, _) if catalog.connections.contains_key(name) => {
+                Err(duplicate("connection", name))
+            }
+            C::CreateConnection(name, connection) => {
+                self.edit(|catalog| catalog.connections.insert(name.clone(), connection.clone()))
+            }
+            C::DropConnection(name) if !catalog.connections.contains_key(name) => {
+                Err(undefined("connection", name))
+            }
             C::DropConnection(name) => self.edit(|catalog| catalog.connections.remove(name)),
-            C::Configure { relation, .. } if catalog.relations.get(relation).is_none_or(|r| r.spec.is_none()) => Err(missing(*relation)),
-            C::Configure { relation, options, definition } => {
-                self.edit(|catalog| configure(catalog, *relation, options.clone(), definition.clone()))
+            C::Configure { relation, .. }
+                if catalog.relations.get(relation).is_none_or(|r| r.spec.is_none()) =>
+            {
+                Err(missing(*relation))
             }
-            C::Relocate { schemas, moved, rewritten } => self.relocate(schemas, moved.as_deref(), rewritten),
+            C::Configure { relation, options, definition } => self
+                .edit(|catalog| configure(catalog, *relation, options.clone(), definition.clone())),
+            C::Relocate { schemas, moved, rewritten } => {
+                self.relocate(schemas, moved.as_deref(), rewritten)
+            }
             C::Rename { relation, name, texts } => self.rename(*relation, name, texts),
-            C::SetParallelism { relation, .. } if !catalog.jobs.contains_key(&JobId::from(*relation)) => Err(missing(*relation)),
-            C::SetParallelism { relation, shards } => {
-                self.edit(|catalog| catalog.jobs.get_mut(&JobId::from(*relation)).map(|job| Arc::make_mut(job).parallelism = *shards))
+            C::SetParallelism { relation, .. }
+                if !catalog.jobs.contains_key(&JobId::from(*relation)) =>
+            {
+                Err(missing(*relation))
             }
-            C::Comment { relation, .. } if !catalog.relations.contains_key(relation) => Err(missing(*relation)),
-            C::Comment { relation, column, text: Some(text) } => {
-                self.edit(|catalog| catalog.comments.insert((*relation, column.clone()), text.clone()))
+            C::SetParallelism { relation, shards } => self.edit(|catalog| {
+                catalog
+                    .jobs
+                    .get_mut(&JobId::from(*relation))
+                    .map(|job| Arc::make_mut(job).parallelism = *shards)
+            }),
+            C::Comment { relation, .. } if !catalog.relations.contains_key(relation) => {
+                Err(missing(*relation))
             }
-            C::Comment { relation, column, text: None } => self.edit(|catalog| catalog.comments.remove(&(*relation, column.clone()))),
-            C::ConfirmSink(sink) => {
-                self.edit(|catalog| catalog.forks.iter_mut().for_each(|fork| Arc::make_mut(fork).confirmed_sinks.extend([*sink])))
+            C::Comment { relation, column, text: Some(text) } => self
+                .edit(|catalog| catalog.comments.insert((*relation, column.clone()), text.clone())),
+            C::Comment { relation, column, text: None } => {
+                self.edit(|catalog| catalog.comments.remove(&(*relation, column.clone())))
             }
-            C::SetIncomplete { source, is_incomplete: true } => {
-                self.edit(|catalog| catalog.incomplete.extend(catalog.relations.get(source).map(|r| r.id)))
+            C::ConfirmSink(sink) => self.edit(|catalog| {
+                catalog
+                    .forks
+                    .iter_mut()
+                    .for_each(|fork| Arc::make_mut(fork).confirmed_sinks.extend([*sink]))
+            }),
+            C::SetIncomplete { source, is_incomplete: true } => self.edit(|catalog| {
+                catalog.incomplete.extend(catalog.relations.get(source).map(|r| r.id))
+            }),
+            C::SetIncomplete { source, is_incomplete: false } => {
+                self.edit(|catalog| catalog.incomplete.remove(source))
             }
-            C::SetIncomplete { source, is_incomplete: false } => self.edit(|catalog| catalog.incomplete.remove(source)),
             C::AddLabel { relation, labels } => {
                 crate::types::check_label(catalog, *relation, labels)?;
                 self.edit(|catalog| catalog.set_labels(*relation, labels))
             }
-            C::SetRole { name, verifier, replace, options } => self.set_role(name, verifier.as_deref(), *replace, *options),
+            C::SetRole { name, verifier, replace, options } => {
+                self.set_role(name, verifier.as_deref(), *replace, *options)
+            }
             C::DropRoles(names) => self.drop_roles(names),
             C::Grant { is_grant, privileges, roles } => self.grant(*is_grant, privileges, roles),
-            C::SetMembers { is_grant, roles, members } => self.set_members(*is_grant, roles, members),
+            C::SetMembers { is_grant, roles, members } => {
+                self.set_members(*is_grant, roles, members)
+            }
             C::SetOwner { object, owner } => self.set_owner(object, owner),
             C::CreateToken(name, token) => self.create_token(name, token),
             C::DropToken(name) => self.drop_token(name),
-            C::GrantDefault { is_grant, on, privileges, roles } => self.alter_default_privileges(*is_grant, on, privileges, roles),
+            C::GrantDefault { is_grant, on, privileges, roles } => {
+                self.alter_default_privileges(*is_grant, on, privileges, roles)
+            }
             C::SetSequence { relation, from, to } => self.set_sequence(*relation, from, to),
-            C::AlterTable { relation, graph, from } => self.alter_table(relation, graph.as_deref(), from),
+            C::AlterTable { relation, graph, from } => {
+                self.alter_table(relation, graph.as_deref(), from)
+            }
             C::Follow { relation, now_ms, until_ms } => self.follow(*relation, *now_ms, *until_ms),
             C::Swap { pairs } => self.swap(pairs),
             C::SetCursor { relation, cursor, epoch } => self.set_cursor(*relation, cursor, *epoch),
-            C::AdvanceCursor { relation, cursor, epoch, rows } => self.advance_cursor(*relation, cursor, *epoch, *rows),
+            C::AdvanceCursor { relation, cursor, epoch, rows } => {
+                self.advance_cursor(*relation, cursor, *epoch, *rows)
+            }
             C::Batch(changes) => self.apply_all(changes),
             C::Publish(ids) => self.publish(ids),
             C::Drop(ids) => self.drop_relations(ids),
             C::Expect { relation, readers } => self.expect(relation, readers.as_deref()),
             C::Supersede { pairs } => self.supersede(pairs),
-            C::Discard { node, transaction } => self.discard(|of| of.node == *node && transaction.is_none_or(|id| id == of.transaction)),
+            C::Discard { node, transaction } => self.discard(|of| {
+                of.node == *node && transaction.is_none_or(|id| id == of.transaction)
+            }),
             C::CreateDatabase { name, owner } => self.create_database(name, owner),
             C::DropDatabase(name) => self.drop_database(name),
             C::Notify(notifications) => Ok(self.notify(notifications)),
             C::Rewire { relation, graphs } => self.rewire(relation, graphs.as_ref()),
             C::SetBackfillRateLimit { relation, rows_per_second } => {
-                let replacements = catalog.pending_replacements().filter(|(_, pending)| pending.old == *relation).map(|(new, _)| new.id);
+                let replacements = catalog
+                    .pending_replacements()
+                    .filter(|(_, pending)| pending.old == *relation)
+                    .map(|(new, _)| new.id);
                 let jobs: Vec<ObjectId> = replacements.chain([*relation]).collect();
-                self.set_job_options(&jobs, |options| options.backfill_rate_limit = *rows_per_second)
+                self.set_job_options(&jobs, |options| {
+                    options.backfill_rate_limit = *rows_per_second
+                })
             }
-            C::PauseSources { jobs, until_ms } => self.set_job_options(jobs, |options| options.sources_paused_until_ms = *until_ms),
+            C::PauseSources { jobs, until_ms } => {
+                self.set_job_options(jobs, |options| options.sources_paused_until_ms = *until_ms)
+            }
             C::SetFailedJob(id, failed) => self.edit(|catalog| {
                 catalog.failed_jobs.insert(*id, failed.clone());
                 (catalog.failed_jobs.len() > KEPT_FAILURES).then(|| catalog.failed_jobs.pop_first())
@@ -110,7 +172,12 @@ impl MetaState {
             C::SetFaults(faults) => self.edit(|catalog| {
                 for (id, fault) in faults {
                     catalog.faults.remove(id);
-                    catalog.faults.extend(fault.clone().filter(|_| catalog.relations.contains_key(id)).map(|fault| (*id, fault)));
+                    catalog.faults.extend(
+                        fault
+                            .clone()
+                            .filter(|_| catalog.relations.contains_key(id))
+                            .map(|fault| (*id, fault)),
+                    );
                 }
             }),
             C::ExpirePredecessors(now_ms) => Ok(self.expire_predecessors(*now_ms)),
@@ -118,40 +185,71 @@ impl MetaState {
     }
 
     /// Applies a change that has passed its checks.
-    fn edit<T>(&mut self, change: impl FnOnce(&mut Catalog) -> T) -> Result<ChangeOutcome, ChangeRejection> {
+    fn edit<T>(
+        &mut self,
+        change: impl FnOnce(&mut Catalog) -> T,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let catalog = self.change_catalog();
         change(catalog);
         catalog.remove_orphaned_acls();
         Ok(ChangeOutcome::Done)
     }
 
-    fn set_job_options(&mut self, jobs: &[ObjectId], change: impl Fn(&mut JobOptions)) -> Result<ChangeOutcome, ChangeRejection> {
-        self.edit(|catalog| catalog.jobs.update_where(|job| jobs.contains(&job.id.into()), |job| change(&mut Arc::make_mut(job).options)))
+    fn set_job_options(
+        &mut self,
+        jobs: &[ObjectId],
+        change: impl Fn(&mut JobOptions),
+    ) -> Result<ChangeOutcome, ChangeRejection> {
+        self.edit(|catalog| {
+            catalog.jobs.update_where(
+                |job| jobs.contains(&job.id.into()),
+                |job| change(&mut Arc::make_mut(job).options),
+            )
+        })
     }
 
     fn drop_schema(&mut self, name: &String) -> Result<ChangeOutcome, ChangeRejection> {
         let catalog = &self.catalog;
         if !catalog.schemas.contains(name) {
-            return Err(ChangeRejection::new(RejectionCode::UndefinedSchema, format!("schema \"{name}\" does not exist")));
+            return Err(ChangeRejection::new(
+                RejectionCode::UndefinedSchema,
+                format!("schema \"{name}\" does not exist"),
+            ));
         }
-        if let Some(relation) = catalog.relations.values().find(|r| r.schema_name == *name && !catalog.staged.contains_key(&r.id)) {
-            return Err(in_use(format!("schema {name}"), format!("{} {} is in it", relation.kind.name(), relation.name)));
+        if let Some(relation) = catalog
+            .relations
+            .values()
+            .find(|r| r.schema_name == *name && !catalog.staged.contains_key(&r.id))
+        {
+            return Err(in_use(
+                format!("schema {name}"),
+                format!("{} {} is in it", relation.kind.name(), relation.name),
+            ));
         }
         self.edit(|catalog| {
             catalog.schemas.retain(|s| s != name);
             catalog.schema_owners.remove(name);
-            catalog.default_privileges.retain(|default_privileges, _| default_privileges.schema.as_ref() != Some(name));
+            catalog
+                .default_privileges
+                .retain(|default_privileges, _| default_privileges.schema.as_ref() != Some(name));
         })
     }
 
-    fn set_secret(&mut self, name: &str, secret: &SecretDef, replace: bool) -> Result<ChangeOutcome, ChangeRejection> {
+    fn set_secret(
+        &mut self,
+        name: &str,
+        secret: &SecretDef,
+        replace: bool,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let owner = match (self.catalog.secrets.get(name), replace) {
             (Some(_), false) => return Err(duplicate("secret", name)),
             (None, true) => return Err(undefined("secret", name)),
             // Altering a secret does not change its owner.
             (known, _) => known.unwrap_or(secret).owner.clone(),
         };
-        self.edit(|catalog| catalog.secrets.insert(name.to_owned(), SecretDef { owner, ..secret.clone() }))
+        self.edit(|catalog| {
+            catalog.secrets.insert(name.to_owned(), SecretDef { owner, ..secret.clone() })
+        })
     }
 
     fn drop_secret(&mut self, name: &str) -> Result<ChangeOutcome, ChangeRejection> {
@@ -161,23 +259,43 @@ impl MetaState {
         }
         let reference = secret_reference(name);
         let uses = |options: &BTreeMap<String, String>| options.values().any(|v| *v == reference);
-        let mut published = catalog.relations.values().filter(|r| !catalog.staged.contains_key(&r.id));
+        let mut published =
+            catalog.relations.values().filter(|r| !catalog.staged.contains_key(&r.id));
         let relation = published.find(|r| {
-            let endpoints =
-                catalog.jobs.get(&r.id.into()).into_iter().flat_map(|job| job.graph.external_calls().map(|calls| calls.endpoint));
+            let endpoints = catalog
+                .jobs
+                .get(&r.id.into())
+                .into_iter()
+                .flat_map(|job| job.graph.external_calls().map(|calls| calls.endpoint));
             r.spec.iter().chain(endpoints).any(|s| uses(&s.options) || uses(&s.encode_options))
         });
-        let connection = || catalog.connections.iter().find(|(_, c)| uses(&c.options)).map(|(name, _)| format!("connection {name}"));
-        if let Some(user) = relation.map(|r| format!("{} {}", r.kind.name(), r.name)).or_else(connection) {
+        let connection = || {
+            catalog
+                .connections
+                .iter()
+                .find(|(_, c)| uses(&c.options))
+                .map(|(name, _)| format!("connection {name}"))
+        };
+        if let Some(user) =
+            relation.map(|r| format!("{} {}", r.kind.name(), r.name)).or_else(connection)
+        {
             return Err(in_use(format!("secret {name}"), format!("{user} uses it")));
         }
         self.edit(|catalog| catalog.secrets.remove(name))
     }
 
-    fn rename(&mut self, id: ObjectId, name: &str, texts: &[(ObjectId, Option<String>, String)]) -> Result<ChangeOutcome, ChangeRejection> {
+    fn rename(
+        &mut self,
+        id: ObjectId,
+        name: &str,
+        texts: &[(ObjectId, Option<String>, String)],
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let known = self.catalog.relations.get(&id).ok_or_else(|| missing(id))?;
         if self.catalog.find_any(&known.schema_name, name).is_some() {
-            return Err(ChangeRejection::new(RejectionCode::DuplicateTable, format!("relation \"{name}\" already exists")));
+            return Err(ChangeRejection::new(
+                RejectionCode::DuplicateTable,
+                format!("relation \"{name}\" already exists"),
+            ));
         }
         self.edit(|catalog| {
             if let Some(relation) = catalog.relations.get_mut(&id) {
@@ -198,27 +316,39 @@ impl MetaState {
         rewritten: &[Relation],
     ) -> Result<ChangeOutcome, ChangeRejection> {
         let catalog = &self.catalog;
-        let exists =
-            |schema: &String| catalog.schemas.contains(schema) || split_schema(schema).1 == eddyline_protocol::catalog::DEFAULT_SCHEMA;
-        let is_moved = |relation: &Relation| relation.schema_name == *old && moved.is_none_or(|ids| ids.contains(&relation.id));
+        let exists = |schema: &String| {
+            catalog.schemas.contains(schema)
+                || split_schema(schema).1 == eddyline_protocol::catalog::DEFAULT_SCHEMA
+        };
+        let is_moved = |relation: &Relation| {
+            relation.schema_name == *old && moved.is_none_or(|ids| ids.contains(&relation.id))
+        };
         let is_unplanned = |r: &Relation| {
             !catalog.staged.contains_key(&r.id)
-                && (catalog.find_any(new, &r.name).is_some() || rewritten.iter().all(|known| known.id != r.id))
+                && (catalog.find_any(new, &r.name).is_some()
+                    || rewritten.iter().all(|known| known.id != r.id))
         };
-        if !exists(old) || exists(new) != moved.is_some() || catalog.relations.values().any(|r| is_moved(r) && is_unplanned(r)) {
-            return Err(ChangeRejection::new(RejectionCode::Changed, "a schema was changed concurrently"));
+        if !exists(old)
+            || exists(new) != moved.is_some()
+            || catalog.relations.values().any(|r| is_moved(r) && is_unplanned(r))
+        {
+            return Err(ChangeRejection::new(
+                RejectionCode::Changed,
+                "a schema was changed concurrently",
+            ));
         }
         self.edit(|catalog| {
-            catalog.relations.update_where(is_moved, |relation| relation.schema_name.clone_from(new));
-            for Relation { id, definition, columns, rules, index, .. } in rewritten.iter().cloned() {
+            catalog
+                .relations
+                .update_where(is_moved, |relation| relation.schema_name.clone_from(new));
+            for Relation { id, definition, columns, rules, index, .. } in rewritten.iter().cloned()
+            {
                 if let Some(known) = catalog.relations.get_mut(&id).map(Arc::make_mut) {
                     (known.definition, known.rules, known.index) = (definition, rules, index);
                     // Storage that a transaction has reserved stays.
-                    known
-                        .columns
-                        .iter_mut()
-                        .zip(columns)
-                        .for_each(|(own, new)| *own = ColumnDef { nullable: own.nullable, required: own.required, ..new });
+                    known.columns.iter_mut().zip(columns).for_each(|(own, new)| {
+                        *own = ColumnDef { nullable: own.nullable, required: own.required, ..new }
+                    });
                 }
             }
             if moved.is_none() {
@@ -228,13 +358,24 @@ impl MetaState {
     }
 
     /// Plans refer to a sequence only by id, so the catalog version is unchanged.
-    fn set_sequence(&mut self, id: ObjectId, from: &Sequence, to: &Sequence) -> Result<ChangeOutcome, ChangeRejection> {
+    fn set_sequence(
+        &mut self,
+        id: ObjectId,
+        from: &Sequence,
+        to: &Sequence,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let known = self.catalog.relations.get(&id).and_then(|r| r.sequence.as_ref());
         let Some(known) = known else {
-            return Err(ChangeRejection::new(RejectionCode::UndefinedTable, "the sequence does not exist any more"));
+            return Err(ChangeRejection::new(
+                RejectionCode::UndefinedTable,
+                "the sequence does not exist any more",
+            ));
         };
         if known != from {
-            return Err(ChangeRejection::new(RejectionCode::Changed, "the sequence was changed concurrently"));
+            return Err(ChangeRejection::new(
+                RejectionCode::Changed,
+                "the sequence was changed concurrently",
+            ));
         }
         if let Some(relation) = Arc::make_mut(&mut self.catalog).relations.get_mut(&id) {
             Arc::make_mut(relation).sequence = Some(to.clone());
@@ -246,16 +387,36 @@ impl MetaState {
     pub(crate) fn has_other_options(&self, known: &Relation, seen: &Relation) -> bool {
         self.catalog.codec >= FUNCTION_REVISIONS
             && known.cdc_source().is_none()
-            && known.spec.as_ref().zip(seen.spec.as_ref()).is_some_and(|(known, seen)| known.options != seen.options)
+            && known
+                .spec
+                .as_ref()
+                .zip(seen.spec.as_ref())
+                .is_some_and(|(known, seen)| known.options != seen.options)
     }
 
     /// Changes a table's columns. Relations with ids from `next_object` on are planned against the new columns.
-    fn alter_table(&mut self, new: &Relation, graph: Option<&FragmentGraph>, from: &[ColumnDef]) -> Result<ChangeOutcome, ChangeRejection> {
-        let changed = || ChangeRejection::new(RejectionCode::Changed, format!("table \"{}\" was altered concurrently", new.name));
-        let known =
-            self.catalog.relations.get(&new.id).filter(|r| r.has_columns(from) && !self.has_other_options(r, new)).ok_or_else(changed)?;
+    fn alter_table(
+        &mut self,
+        new: &Relation,
+        graph: Option<&FragmentGraph>,
+        from: &[ColumnDef],
+    ) -> Result<ChangeOutcome, ChangeRejection> {
+        let changed = || {
+            ChangeRejection::new(
+                RejectionCode::Changed,
+                format!("table \"{}\" was altered concurrently", new.name),
+            )
+        };
+        let known = self
+            .catalog
+            .relations
+            .get(&new.id)
+            .filter(|r| r.has_columns(from) && !self.has_other_options(r, new))
+            .ok_or_else(changed)?;
         // A transaction may reserve columns in a table that it has staged.
-        let only_reserves = graph.is_some() && new.has_columns(from) && self.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS;
+        let only_reserves = graph.is_some()
+            && new.has_columns(from)
+            && self.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS;
         if !self.catalog.staged.contains_key(&new.id) {
             self.check_references(new)?;
         } else if !only_reserves {
@@ -263,13 +424,21 @@ impl MetaState {
         }
         // The transaction may have prepared storage for this change and later ones: keep that storage and its plan.
         let mut columns = new.columns.clone();
-        for ((column, stored), _) in
-            columns.iter_mut().zip(&known.columns).zip(from).filter(|((_, stored), seen)| stored.nullable && !seen.nullable)
+        for ((column, stored), _) in columns
+            .iter_mut()
+            .zip(&known.columns)
+            .zip(from)
+            .filter(|((_, stored), seen)| stored.nullable && !seen.nullable)
         {
             (column.nullable, column.required) = (stored.nullable, column.is_required());
         }
         columns.extend(known.columns.iter().skip(columns.len()).cloned());
-        if known.columns.iter().zip(&columns).any(|(stored, column)| stored.data_type != column.data_type) {
+        if known
+            .columns
+            .iter()
+            .zip(&columns)
+            .any(|(stored, column)| stored.data_type != column.data_type)
+        {
             return Err(changed());
         }
         let graph = graph.filter(|_| columns == new.columns);
@@ -281,7 +450,11 @@ impl MetaState {
                 // A connector's rows get their reserved and generated columns from a projection, which the old plan may lack.
                 let may_project = self.catalog.codec >= FUNCTION_REVISIONS
                     && new.spec.is_some()
-                    && known.columns.iter().chain(&new.columns).any(|column| column.is_reserved() || column.generated.is_some());
+                    && known
+                        .columns
+                        .iter()
+                        .chain(&new.columns)
+                        .any(|column| column.is_reserved() || column.generated.is_some());
                 let output_of = |upstream| self.catalog.output_of(upstream);
                 let fits = if may_project {
                     graph.adopt_ids(job.id, &job.graph, output_of)
@@ -289,9 +462,18 @@ impl MetaState {
                     graph.take_over(job.id, &job.graph, output_of)
                 };
                 if !fits {
-                    let mut rejection = ChangeRejection::new(RejectionCode::NotReady, format!("table \"{}\" cannot be altered", new.name));
-                    rejection.detail = Some("Its plan was created by an older release and has a different structure.".into());
-                    rejection.hint = Some("Create another table with these columns, and INSERT INTO .. SELECT.".into());
+                    let mut rejection = ChangeRejection::new(
+                        RejectionCode::NotReady,
+                        format!("table \"{}\" cannot be altered", new.name),
+                    );
+                    rejection.detail = Some(
+                        "Its plan was created by an older release and has a different structure."
+                            .into(),
+                    );
+                    rejection.hint = Some(
+                        "Create another table with these columns, and INSERT INTO .. SELECT."
+                            .into(),
+                    );
                     return Err(rejection);
                 }
                 Some(Arc::new(graph))
@@ -299,9 +481,19 @@ impl MetaState {
             None => None,
         };
         let now = ObjectId(self.next_object);
-        let mut altered =
-            Relation { name: known.name.clone(), schema_name: known.schema_name.clone(), table: known.table, columns, ..new.clone() };
-        for (until, _) in altered.columns.iter_mut().flat_map(|c| &mut c.history).filter(|(until, _)| until.0 == 0) {
+        let mut altered = Relation {
+            name: known.name.clone(),
+            schema_name: known.schema_name.clone(),
+            table: known.table,
+            columns,
+            ..new.clone()
+        };
+        for (until, _) in altered
+            .columns
+            .iter_mut()
+            .flat_map(|c| &mut c.history)
+            .filter(|(until, _)| until.0 == 0)
+        {
             *until = now;
         }
         let renamed: Vec<(String, Option<String>)> = from
@@ -312,8 +504,14 @@ impl MetaState {
             .collect();
         let known = known.clone();
         let catalog = self.change_catalog();
-        let is_stale = |part: &str| known.has_commented(part) && !altered.has_commented(part) && renamed.iter().all(|(old, _)| old != part);
-        catalog.comments.retain(|(of, part), _| *of != new.id || !part.as_deref().is_some_and(is_stale));
+        let is_stale = |part: &str| {
+            known.has_commented(part)
+                && !altered.has_commented(part)
+                && renamed.iter().all(|(old, _)| old != part)
+        };
+        catalog
+            .comments
+            .retain(|(of, part), _| *of != new.id || !part.as_deref().is_some_and(is_stale));
         for (old, new_name) in renamed {
             if let Some(comment) = catalog.comments.remove(&(new.id, Some(old.clone())))
                 && let Some(name) = &new_name
@@ -322,9 +520,9 @@ impl MetaState {
             }
             catalog.relations.retain(|id, r| {
                 let mut owner = r.sequence.as_ref().and_then(|s| s.owner.clone());
-                let Some((table, column)) =
-                    owner.as_mut().filter(|(table, column)| *table == new.id && *column == old && !catalog.staged.contains_key(id))
-                else {
+                let Some((table, column)) = owner.as_mut().filter(|(table, column)| {
+                    *table == new.id && *column == old && !catalog.staged.contains_key(id)
+                }) else {
                     return true;
                 };
                 let Some(name) = &new_name else { return false };
@@ -365,7 +563,12 @@ fn rename_schema(catalog: &mut Catalog, old: &str, new: &str) {
 }
 
 /// Replaces a connector's options in every job that uses it.
-fn configure(catalog: &mut Catalog, id: ObjectId, options: BTreeMap<String, String>, definition: String) {
+fn configure(
+    catalog: &mut Catalog,
+    id: ObjectId,
+    options: BTreeMap<String, String>,
+    definition: String,
+) {
     let Some(relation) = catalog.relations.get_mut(&id).map(Arc::make_mut) else { return };
     relation.definition = definition;
     let Some(spec) = &mut relation.spec else { return };
@@ -374,7 +577,10 @@ fn configure(catalog: &mut Catalog, id: ObjectId, options: BTreeMap<String, Stri
     for job in catalog.jobs.clone().values() {
         let mut graph = job.graph.as_ref().clone();
         if graph.configure(id, &spec) {
-            catalog.jobs.insert(job.id, Arc::new(eddyline_protocol::Job { graph: Arc::new(graph), ..job.as_ref().clone() }));
+            catalog.jobs.insert(
+                job.id,
+                Arc::new(eddyline_protocol::Job { graph: Arc::new(graph), ..job.as_ref().clone() }),
+            );
         }
     }
 }
@@ -382,11 +588,16 @@ fn configure(catalog: &mut Catalog, id: ObjectId, options: BTreeMap<String, Stri
 /// Gives a new job the current options of the sources that it reads: they may have been altered since it was planned.
 pub(crate) fn refresh_source_options(catalog: &mut Catalog, id: ObjectId) {
     // A member of an earlier release would keep the planned options.
-    let Some(job) = catalog.jobs.get(&id.into()).filter(|_| catalog.codec >= FUNCTION_REVISIONS).cloned() else { return };
+    let Some(job) =
+        catalog.jobs.get(&id.into()).filter(|_| catalog.codec >= FUNCTION_REVISIONS).cloned()
+    else {
+        return;
+    };
     for fragment in &job.graph.fragments {
         if let FragmentHead::Source { relation, spec, .. } = &fragment.head
             && *relation != id
-            && let Some(current) = catalog.relations.get(relation).and_then(|source| source.spec.as_ref())
+            && let Some(current) =
+                catalog.relations.get(relation).and_then(|source| source.spec.as_ref())
             && current.options != spec.options
             && let Some(job) = catalog.jobs.get_mut(&job.id)
         {

@@ -9,12 +9,23 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The jobs that a job reads: owners of the fragments that feed it, and job-bearing relations that its relation names.
 /// Plain sources have no job, so jobs over one source stay apart.
 pub fn upstream_jobs(catalog: &Catalog, job: &Job) -> BTreeSet<JobId> {
-    let named = catalog.relations.get(&job.id.into()).into_iter().flat_map(|relation| &relation.depends_on);
+    let named =
+        catalog.relations.get(&job.id.into()).into_iter().flat_map(|relation| &relation.depends_on);
     let named: Vec<_> = named.filter_map(|id| catalog.jobs.get(&JobId::from(*id))).collect();
     // The owner of a fragment is nearly always among the named jobs.
-    let owner = |fragment| named.iter().copied().chain(catalog.jobs.values()).find(|other| find(other, fragment).is_some());
-    let mut found: BTreeSet<JobId> =
-        outside_edges(job).filter_map(sender).filter_map(owner).chain(named.iter().copied()).map(|other| other.id).collect();
+    let owner = |fragment| {
+        named
+            .iter()
+            .copied()
+            .chain(catalog.jobs.values())
+            .find(|other| find(other, fragment).is_some())
+    };
+    let mut found: BTreeSet<JobId> = outside_edges(job)
+        .filter_map(sender)
+        .filter_map(owner)
+        .chain(named.iter().copied())
+        .map(|other| other.id)
+        .collect();
     found.remove(&job.id);
     found
 }
@@ -36,26 +47,46 @@ pub fn place(
     load: &BTreeMap<NodeId, usize>,
     nodes: &BTreeSet<NodeId>,
 ) -> ShardPlacement {
-    let mut load: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, load.get(node).copied().unwrap_or(0))).collect();
+    let mut load: BTreeMap<NodeId, usize> =
+        nodes.iter().map(|node| (*node, load.get(node).copied().unwrap_or(0))).collect();
     let mut places = ShardPlacement::new();
     let Some(first) = nodes.first().copied() else { return places };
-    let queues = catalog.jobs.values().flat_map(|j| &j.graph.fragments).filter(|f| matches!(f.head, FragmentHead::Dml { .. }));
+    let queues = catalog
+        .jobs
+        .values()
+        .flat_map(|j| &j.graph.fragments)
+        .filter(|f| matches!(f.head, FragmentHead::Dml { .. }));
     let entry = std::cell::LazyCell::new(|| {
-        queues.filter_map(|f| running.get(&f.id)).flatten().copied().find(|n| nodes.contains(n)).unwrap_or(first)
+        queues
+            .filter_map(|f| running.get(&f.id))
+            .flatten()
+            .copied()
+            .find(|n| nodes.contains(n))
+            .unwrap_or(first)
     });
     for BuildJob { job, .. } in jobs {
         let mut order: Vec<NodeId> = nodes.iter().copied().collect();
         order.sort_by_key(|node| (load[node], *node));
         for fragment in &job.graph.fragments {
             let chosen: Vec<NodeId> = match fragment.parallelism {
-                Parallelism::Single if matches!(fragment.head, FragmentHead::Dml { .. }) => vec![*entry],
+                Parallelism::Single if matches!(fragment.head, FragmentHead::Dml { .. }) => {
+                    vec![*entry]
+                }
                 Parallelism::Single => vec![order[0]],
                 Parallelism::Default => {
                     let shards = job.parallelism.clamp(1, vnode::VNODE_COUNT as u32);
                     match &fragment.head {
                         // Readers of a source share their fetches if each partition is read on one node.
-                        FragmentHead::Source { relation, spec, .. } if spec.connector == "kafka" && JobId::from(*relation) != job.id => {
-                            nodes.iter().copied().cycle().skip(relation.0 as usize % nodes.len()).take(shards as usize).collect()
+                        FragmentHead::Source { relation, spec, .. }
+                            if spec.connector == "kafka" && JobId::from(*relation) != job.id =>
+                        {
+                            nodes
+                                .iter()
+                                .copied()
+                                .cycle()
+                                .skip(relation.0 as usize % nodes.len())
+                                .take(shards as usize)
+                                .collect()
                         }
                         _ => order.iter().copied().cycle().take(shards as usize).collect(),
                     }
@@ -70,7 +101,10 @@ pub fn place(
         }
     }
     let followers = |places: &ShardPlacement| -> ShardPlacement {
-        let open = jobs.iter().flat_map(|j| j.job.graph.fragments.iter().map(move |f| (j, f))).filter(|(_, f)| !places.contains_key(&f.id));
+        let open = jobs
+            .iter()
+            .flat_map(|j| j.job.graph.fragments.iter().map(move |f| (j, f)))
+            .filter(|(_, f)| !places.contains_key(&f.id));
         open.filter_map(|(build, fragment)| {
             let Parallelism::SameAs(edge) = fragment.parallelism else { return None };
             let from = build.job.graph.edges.iter().find(|e| e.id == edge).and_then(sender)?;
@@ -86,21 +120,30 @@ pub fn place(
         places.extend(more);
     }
     let feeding = jobs.iter().flat_map(|j| &j.job.graph.edges).filter_map(sender);
-    let feeding: ShardPlacement =
-        feeding.filter(|id| !places.contains_key(id)).filter_map(|id| Some((id, running.get(&id)?.clone()))).collect();
+    let feeding: ShardPlacement = feeding
+        .filter(|id| !places.contains_key(id))
+        .filter_map(|id| Some((id, running.get(&id)?.clone())))
+        .collect();
     places.extend(feeding);
     places
 }
 
 /// The nodes with shards of a job, and those with upstream shards, which need routes to it.
 pub fn hosts(job: &Job, places: &ShardPlacement) -> BTreeSet<NodeId> {
-    let fragments = job.graph.fragments.iter().map(|f| f.id).chain(job.graph.edges.iter().filter_map(sender));
+    let fragments =
+        job.graph.fragments.iter().map(|f| f.id).chain(job.graph.edges.iter().filter_map(sender));
     fragments.filter_map(|id| places.get(&id)).flatten().copied().collect()
 }
 
 /// Whether a new placement would put fewer shards on unusable nodes, or spread them more evenly.
-pub fn would_improve(catalog: &Catalog, jobs: &[BuildJob], running: &ShardPlacement, nodes: &BTreeSet<NodeId>) -> bool {
-    let own: BTreeSet<FragmentId> = jobs.iter().flat_map(|j| &j.job.graph.fragments).map(|f| f.id).collect();
+pub fn would_improve(
+    catalog: &Catalog,
+    jobs: &[BuildJob],
+    running: &ShardPlacement,
+    nodes: &BTreeSet<NodeId>,
+) -> bool {
+    let own: BTreeSet<FragmentId> =
+        jobs.iter().flat_map(|j| &j.job.graph.fragments).map(|f| f.id).collect();
     let mut others = running.clone();
     others.retain(|fragment, _| !own.contains(fragment));
     let mut anew = place(catalog, jobs, &others, &load(&others), nodes);
@@ -118,14 +161,19 @@ pub fn load(places: &ShardPlacement) -> BTreeMap<NodeId, usize> {
 /// The number of shards on unusable nodes, and the imbalance of the rest.
 fn cost(places: &ShardPlacement, nodes: &BTreeSet<NodeId>) -> (usize, usize) {
     let load = load(places);
-    let outside = load.iter().filter(|(node, _)| !nodes.contains(node)).map(|(_, shards)| shards).sum();
+    let outside =
+        load.iter().filter(|(node, _)| !nodes.contains(node)).map(|(_, shards)| shards).sum();
     (outside, load.values().map(|shards| shards * shards).sum())
 }
 
 /// Splits jobs into connected components, in the order of their smallest member. `upstream` gives the jobs that a job reads;
 /// links to jobs outside the set do not count.
-pub fn components(jobs: &BTreeSet<JobId>, upstream: impl Fn(JobId) -> BTreeSet<JobId>) -> Vec<BTreeSet<JobId>> {
-    let mut links: BTreeMap<JobId, BTreeSet<JobId>> = jobs.iter().map(|j| (*j, BTreeSet::new())).collect();
+pub fn components(
+    jobs: &BTreeSet<JobId>,
+    upstream: impl Fn(JobId) -> BTreeSet<JobId>,
+) -> Vec<BTreeSet<JobId>> {
+    let mut links: BTreeMap<JobId, BTreeSet<JobId>> =
+        jobs.iter().map(|j| (*j, BTreeSet::new())).collect();
     for job in jobs {
         for other in upstream(*job).into_iter().filter(|o| jobs.contains(o)) {
             links.entry(*job).or_default().insert(other);
@@ -154,11 +202,18 @@ pub fn components(jobs: &BTreeSet<JobId>, upstream: impl Fn(JobId) -> BTreeSet<J
 }
 
 /// A job and all jobs of the set that read it, directly or not.
-pub fn downstream(jobs: &BTreeSet<JobId>, start: JobId, upstream: impl Fn(JobId) -> BTreeSet<JobId>) -> BTreeSet<JobId> {
+pub fn downstream(
+    jobs: &BTreeSet<JobId>,
+    start: JobId,
+    upstream: impl Fn(JobId) -> BTreeSet<JobId>,
+) -> BTreeSet<JobId> {
     let mut found = BTreeSet::from([start]);
     loop {
-        let more: Vec<JobId> =
-            jobs.iter().copied().filter(|j| !found.contains(j) && upstream(*j).iter().any(|u| found.contains(u))).collect();
+        let more: Vec<JobId> = jobs
+            .iter()
+            .copied()
+            .filter(|j| !found.contains(j) && upstream(*j).iter().any(|u| found.contains(u)))
+            .collect();
         if more.is_empty() {
             return found;
         }
@@ -199,8 +254,17 @@ mod tests {
             }
         };
         let found = components(&jobs, upstream);
-        assert_eq!(found, vec![BTreeSet::from([JobId(1), JobId(2), JobId(3), JobId(4)]), BTreeSet::from([JobId(5), JobId(6)])]);
-        assert_eq!(downstream(&jobs, JobId(1), upstream), BTreeSet::from([JobId(1), JobId(3), JobId(4)]));
+        assert_eq!(
+            found,
+            vec![
+                BTreeSet::from([JobId(1), JobId(2), JobId(3), JobId(4)]),
+                BTreeSet::from([JobId(5), JobId(6)])
+            ]
+        );
+        assert_eq!(
+            downstream(&jobs, JobId(1), upstream),
+            BTreeSet::from([JobId(1), JobId(3), JobId(4)])
+        );
         assert_eq!(downstream(&jobs, JobId(4), upstream), BTreeSet::from([JobId(4)]));
     }
 }

@@ -10,18 +10,41 @@ use eddyline_types::ObjectId;
 use std::sync::Arc;
 
 impl MetaState {
-    pub(crate) fn rewire(&mut self, new: &Relation, graphs: Option<&[Arc<FragmentGraph>; 2]>) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn rewire(
+        &mut self,
+        new: &Relation,
+        graphs: Option<&[Arc<FragmentGraph>; 2]>,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let mut relation = Relation::clone(self.published(new.id)?);
         let catalog = self.change_catalog();
         if let Some([from, to]) = graphs {
-            let job = catalog.jobs.get_mut(&new.id.into()).filter(|job| job.graph == *from && job.status == JobStatus::Running);
-            let job = job.ok_or_else(|| concurrent(format!("{} \"{}\" was altered or has failed", new.kind.name(), new.name)))?;
+            let job = catalog
+                .jobs
+                .get_mut(&new.id.into())
+                .filter(|job| job.graph == *from && job.status == JobStatus::Running);
+            let job = job.ok_or_else(|| {
+                concurrent(format!(
+                    "{} \"{}\" was altered or has failed",
+                    new.kind.name(),
+                    new.name
+                ))
+            })?;
             Arc::make_mut(job).graph = to.clone();
         }
-        relation.subscription.iter_mut().zip(&new.subscription).for_each(|(known, new)| known.of = new.of);
-        relation.spec.iter_mut().zip(&new.spec).for_each(|(known, new)| known.columns.clone_from(&new.columns));
+        relation
+            .subscription
+            .iter_mut()
+            .zip(&new.subscription)
+            .for_each(|(known, new)| known.of = new.of);
+        relation
+            .spec
+            .iter_mut()
+            .zip(&new.spec)
+            .for_each(|(known, new)| known.columns.clone_from(&new.columns));
         let Relation { columns, depends_on, inputs, index, .. } = new.clone();
-        catalog.relations.insert(new.id, Arc::new(Relation { columns, depends_on, inputs, index, ..relation }));
+        catalog
+            .relations
+            .insert(new.id, Arc::new(Relation { columns, depends_on, inputs, index, ..relation }));
         Ok(ChangeOutcome::Done)
     }
 
@@ -31,10 +54,15 @@ impl MetaState {
         let newest = (successor.table?, self.committed(successor.table?));
         let epoch = newest.1;
         // Nobody has seen a relation that one transaction swaps in and out.
-        let (relation, table) = match self.catalog.predecessor(old).filter(|earlier| earlier.epoch == epoch) {
-            Some(earlier) => (earlier.relation.clone(), earlier.table.clone()),
-            None => self.catalog.relations.get(&old).and_then(|old| Some((old.clone(), self.catalog.rows_table(old)?.clone())))?,
-        };
+        let (relation, table) =
+            match self.catalog.predecessor(old).filter(|earlier| earlier.epoch == epoch) {
+                Some(earlier) => (earlier.relation.clone(), earlier.table.clone()),
+                None => {
+                    self.catalog.relations.get(&old).and_then(|old| {
+                        Some((old.clone(), self.catalog.rows_table(old)?.clone()))
+                    })?
+                }
+            };
         let continues_feed = relation.feed_continues_in(&successor);
         if [table.id, newest.0].iter().any(|table| self.version.history.contains_key(table)) {
             // The successor's backfill is not part of its history.
@@ -43,9 +71,15 @@ impl MetaState {
         let catalog = self.change_catalog();
         let followed = catalog.followed.get(&old).map(|until_ms| (new, *until_ms));
         catalog.followed.extend(followed);
-        catalog.replaced.insert(relation.id, Arc::new(ReplacedRelation { relation, table, successor: new, epoch, continues_feed }));
+        catalog.replaced.insert(
+            relation.id,
+            Arc::new(ReplacedRelation { relation, table, successor: new, epoch, continues_feed }),
+        );
         if !continues_feed {
-            self.catalog.clone().dependents(new).for_each(|dependent| self.restart_subscription(dependent.id));
+            self.catalog
+                .clone()
+                .dependents(new)
+                .for_each(|dependent| self.restart_subscription(dependent.id));
         }
         Some(())
     }
@@ -53,7 +87,12 @@ impl MetaState {
     /// Frees the tables of predecessors that no feed needs at this time.
     pub(crate) fn expire_predecessors(&mut self, now_ms: u64) -> ChangeOutcome {
         for id in self.catalog.expired_predecessors(now_ms) {
-            let dropped = Arc::make_mut(&mut self.catalog).replaced.remove(&id).map(|old| old.table.id).into_iter().collect();
+            let dropped = Arc::make_mut(&mut self.catalog)
+                .replaced
+                .remove(&id)
+                .map(|old| old.table.id)
+                .into_iter()
+                .collect();
             self.change_version(&VersionDelta { dropped, ..VersionDelta::default() });
         }
         ChangeOutcome::Done
@@ -61,24 +100,42 @@ impl MetaState {
 
     /// Atomically swaps the names of each pair; the new relation inherits the owner, privileges and comments. Rejected while an old
     /// relation has a dependent that is not replaced with it.
-    pub(crate) fn swap(&mut self, pairs: &[(ObjectId, ObjectId)]) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn swap(
+        &mut self,
+        pairs: &[(ObjectId, ObjectId)],
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         for (old, new) in pairs {
-            if let Some(gone) = [old, new].into_iter().find(|id| !self.catalog.relations.contains_key(id)) {
-                return Err(ChangeRejection::new(RejectionCode::Changed, format!("relation with ID {gone} was dropped concurrently")));
+            if let Some(gone) =
+                [old, new].into_iter().find(|id| !self.catalog.relations.contains_key(id))
+            {
+                return Err(ChangeRejection::new(
+                    RejectionCode::Changed,
+                    format!("relation with ID {gone} was dropped concurrently"),
+                ));
             }
-            if let Some(reader) = self.catalog.dependents(*old).find(|r| pairs.iter().all(|(old, _)| *old != r.id)) {
-                let message =
-                    format!("{} {} was created concurrently and depends on the relation being replaced", reader.kind.name(), reader.name);
+            if let Some(reader) =
+                self.catalog.dependents(*old).find(|r| pairs.iter().all(|(old, _)| *old != r.id))
+            {
+                let message = format!(
+                    "{} {} was created concurrently and depends on the relation being replaced",
+                    reader.kind.name(),
+                    reader.name
+                );
                 return Err(ChangeRejection::new(RejectionCode::Changed, message));
             }
         }
         let catalog = self.change_catalog();
         for (old_id, new_id) in pairs {
-            let (Some(old), Some(new)) = (catalog.relations.get(old_id).cloned(), catalog.relations.get(new_id).cloned()) else { continue };
+            let (Some(old), Some(new)) =
+                (catalog.relations.get(old_id).cloned(), catalog.relations.get(new_id).cloned())
+            else {
+                continue;
+            };
             inherit_from_predecessor(catalog, *old_id, *new_id);
             for (id, other) in [(old_id, &new), (new_id, &old)] {
                 if let Some(relation) = catalog.relations.get_mut(id).map(Arc::make_mut) {
-                    (relation.schema_name, relation.name) = (other.schema_name.clone(), other.name.clone());
+                    (relation.schema_name, relation.name) =
+                        (other.schema_name.clone(), other.name.clone());
                 }
             }
         }
@@ -88,24 +145,42 @@ impl MetaState {
 
 /// Gives a relation the owner, privileges, comments, sequences and referencing foreign keys of its predecessor.
 pub(crate) fn inherit_from_predecessor(catalog: &mut Catalog, old: ObjectId, new: ObjectId) {
-    let Some((owner, heir)) = catalog.relations.get(&old).map(|r| r.owner.clone()).zip(catalog.relations.get_mut(&new)) else { return };
+    let Some((owner, heir)) =
+        catalog.relations.get(&old).map(|r| r.owner.clone()).zip(catalog.relations.get_mut(&new))
+    else {
+        return;
+    };
     Arc::make_mut(heir).owner = owner;
     let heir = heir.clone();
     match catalog.grants.remove(&PrivilegeObject::Relation(old)) {
         Some(privileges) => drop(catalog.grants.insert(PrivilegeObject::Relation(new), privileges)),
         None => drop(catalog.grants.remove(&PrivilegeObject::Relation(new))),
     }
-    let is_there = |column: &Option<String>| column.as_ref().is_none_or(|name| heir.has_commented(name));
-    let comments = catalog.comments.iter().filter(|((of, column), _)| *of == old && is_there(column));
-    let comments: Vec<_> = comments.map(|((_, column), text)| ((new, column.clone()), text.clone())).collect();
+    let is_there =
+        |column: &Option<String>| column.as_ref().is_none_or(|name| heir.has_commented(name));
+    let comments =
+        catalog.comments.iter().filter(|((of, column), _)| *of == old && is_there(column));
+    let comments: Vec<_> =
+        comments.map(|((_, column), text)| ((new, column.clone()), text.clone())).collect();
     catalog.comments.retain(|(of, _), _| *of != old);
     catalog.comments.extend(comments);
-    let names_old = |r: &Relation| r.owning_table() == Some(old) || r.rules.foreign_keys.iter().any(|key| key.parent == old);
+    let names_old = |r: &Relation| {
+        r.owning_table() == Some(old) || r.rules.foreign_keys.iter().any(|key| key.parent == old)
+    };
     catalog.relations.update_where(
         |r| r.id != old && names_old(r),
         |relation| {
-            relation.sequence.iter_mut().flat_map(|sequence| &mut sequence.owner).for_each(|(table, _)| *table = new);
-            relation.rules.foreign_keys.iter_mut().filter(|key| key.parent == old).for_each(|key| key.parent = new);
+            relation
+                .sequence
+                .iter_mut()
+                .flat_map(|sequence| &mut sequence.owner)
+                .for_each(|(table, _)| *table = new);
+            relation
+                .rules
+                .foreign_keys
+                .iter_mut()
+                .filter(|key| key.parent == old)
+                .for_each(|key| key.parent = new);
         },
     );
 }

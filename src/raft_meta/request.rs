@@ -134,14 +134,23 @@ impl MetaRequest {
 
     /// Whether the coordinator replies. Otherwise the request is acknowledged on arrival.
     pub fn is_answered(&self) -> bool {
-        !matches!(self, MetaRequest::CancelCreate { .. } | MetaRequest::RequestCheckpoint { .. } | MetaRequest::RequestBarrier { .. })
+        !matches!(
+            self,
+            MetaRequest::CancelCreate { .. }
+                | MetaRequest::RequestCheckpoint { .. }
+                | MetaRequest::RequestBarrier { .. }
+        )
     }
 
     /// How long a caller waits by default. `None`: the duration depends on the amount of data.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         match self {
-            MetaRequest::Create { .. } | MetaRequest::OpenGate { .. } | MetaRequest::CloseGate { .. } => None,
-            MetaRequest::Drop { .. } | MetaRequest::Catalog { .. } | MetaRequest::Colocate { .. } => Some(Duration::from_secs(60)),
+            MetaRequest::Create { .. }
+            | MetaRequest::OpenGate { .. }
+            | MetaRequest::CloseGate { .. } => None,
+            MetaRequest::Drop { .. }
+            | MetaRequest::Catalog { .. }
+            | MetaRequest::Colocate { .. } => Some(Duration::from_secs(60)),
             _ => Some(crate::meta::REQUEST_TIMEOUT),
         }
     }

@@ -99,7 +99,16 @@ mod tests {
         eddyline_env::simulation::enter(|| Duration::ZERO);
         let executor = Arc::new(SlowExecutor::default());
         let mut tasks = ShardTasks::new(executor.clone());
-        tasks.build(BuildRequest { domain: DomainId(1), attempt: 1, jobs: Vec::new(), places: Default::default(), version: 0 }, drop);
+        tasks.build(
+            BuildRequest {
+                domain: DomainId(1),
+                attempt: 1,
+                jobs: Vec::new(),
+                places: Default::default(),
+                version: 0,
+            },
+            drop,
+        );
         tasks.reset(vec![JobId(1)], drop);
         clock::timeout(SLOW_RESET * 4, tasks.stop()).await.expect("the reset is not restarted");
         assert_eq!(*executor.0.lock(), ["reset"]);

@@ -3,14 +3,18 @@
 //! `apply` is a pure function of state and command: no I/O, no clock, no randomness, ordered maps only. Replicas that
 //! applied the same log are equal byte by byte. Every refusal leaves the state as it was.
 
-use crate::command::{ChangeOutcome, ChangeRejection, EpochCommit, MetaChange, MetaCommand, NewRelation, RejectionCode};
+use crate::command::{
+    ChangeOutcome, ChangeRejection, EpochCommit, MetaChange, MetaCommand, NewRelation,
+    RejectionCode,
+};
 use eddyline_protocol::backfill::FailedJob;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::persistent::PersistentMap;
 use eddyline_protocol::plan::NextIds;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{
-    Catalog, Frontier, Frontiers, Job, JobStatus, Relation, StoreVersion, VersionDelta, catalog::DEFAULT_SCHEMA, codec,
+    Catalog, Frontier, Frontiers, Job, JobStatus, Relation, StoreVersion, VersionDelta,
+    catalog::DEFAULT_SCHEMA, codec,
 };
 use eddyline_types::{Epoch, Error, JobId, NodeId, ObjectId, Result, SqlState, TableId};
 use serde::{Deserialize, Serialize};
@@ -57,7 +61,10 @@ pub struct MetaState {
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub last_node: u32,
     /// The newest codec version that every node is known to read; 0: nodes of release b363a0d may take part.
-    #[serde(deserialize_with = "codec::since::<11, _, _>", serialize_with = "codec::added_in::<11, _, _>")]
+    #[serde(
+        deserialize_with = "codec::since::<11, _, _>",
+        serialize_with = "codec::added_in::<11, _, _>"
+    )]
     pub codec: u8,
 }
 
@@ -80,7 +87,10 @@ pub(crate) fn note_end(ends: &mut Vec<(u64, Epoch)>, generation: u64, epoch: Epo
 impl Default for MetaState {
     fn default() -> Self {
         MetaState {
-            catalog: Arc::new(Catalog { schemas: vec![DEFAULT_SCHEMA.to_owned()], ..Catalog::default() }),
+            catalog: Arc::new(Catalog {
+                schemas: vec![DEFAULT_SCHEMA.to_owned()],
+                ..Catalog::default()
+            }),
             version: Arc::default(),
             next: NextIds::default(),
             next_object: 1,
@@ -115,10 +125,17 @@ impl MetaState {
     pub fn apply(&mut self, command: &MetaCommand, term: u64) -> Vec<ChangeOutcome> {
         self.commands += 1;
         if command.term != term {
-            let rejection = ChangeRejection::new(RejectionCode::Deposed, "the change was decided by a deposed leader");
+            let rejection = ChangeRejection::new(
+                RejectionCode::Deposed,
+                "the change was decided by a deposed leader",
+            );
             return vec![ChangeOutcome::Rejected(rejection); command.changes.len()];
         }
-        command.changes.iter().map(|change| self.apply_change(change).unwrap_or_else(ChangeOutcome::Rejected)).collect()
+        command
+            .changes
+            .iter()
+            .map(|change| self.apply_change(change).unwrap_or_else(ChangeOutcome::Rejected))
+            .collect()
     }
 
     fn apply_change(&mut self, change: &MetaChange) -> Result<ChangeOutcome, ChangeRejection> {
@@ -129,7 +146,9 @@ impl MetaState {
                 Ok(ChangeOutcome::Done)
             }
             MetaChange::DropRelations { ids } => self.drop_relations(ids),
-            MetaChange::CommitEpoch(commit) if commit.changes.is_empty() => self.commit_epoch(commit),
+            MetaChange::CommitEpoch(commit) if commit.changes.is_empty() => {
+                self.commit_epoch(commit)
+            }
             MetaChange::CommitEpoch(commit) => {
                 let mut next = self.clone();
                 next.commit_epoch(commit)?;
@@ -141,13 +160,22 @@ impl MetaState {
                 Ok(ChangeOutcome::Done)
             }
             MetaChange::EnableCodec(version) => {
-                if self.codec < codec::DATABASE_PRIVILEGES && *version >= codec::DATABASE_PRIVILEGES && !self.catalog.databases.is_empty() {
+                if self.codec < codec::DATABASE_PRIVILEGES
+                    && *version >= codec::DATABASE_PRIVILEGES
+                    && !self.catalog.databases.is_empty()
+                {
                     self.change_catalog().separate_database_privileges();
                 }
-                if self.codec < codec::ONLINE_CHANGES && *version >= codec::ONLINE_CHANGES && !self.catalog.relations.is_empty() {
+                if self.codec < codec::ONLINE_CHANGES
+                    && *version >= codec::ONLINE_CHANGES
+                    && !self.catalog.relations.is_empty()
+                {
                     self.change_catalog().store_bound_inputs();
                 }
-                if self.codec < codec::EXTENDED_TYPES && *version >= codec::EXTENDED_TYPES && self.catalog.has_text_views() {
+                if self.codec < codec::EXTENDED_TYPES
+                    && *version >= codec::EXTENDED_TYPES
+                    && self.catalog.has_text_views()
+                {
                     self.change_catalog().label_text_views();
                 }
                 self.codec = self.codec.max(*version);
@@ -159,7 +187,8 @@ impl MetaState {
                 Ok(ChangeOutcome::Done)
             }
             MetaChange::Migrate(new) => {
-                (self.catalog, self.version) = (Arc::new(new.catalog.clone()), Arc::new(new.version.clone()));
+                (self.catalog, self.version) =
+                    (Arc::new(new.catalog.clone()), Arc::new(new.version.clone()));
                 Ok(ChangeOutcome::Done)
             }
             MetaChange::Catalog(change) => self.change_objects(change),
@@ -167,7 +196,10 @@ impl MetaState {
             MetaChange::Restore { state, cluster, key } => self.restore(state, *cluster, key),
             MetaChange::Remove { node } => match self.nodes.remove(node) {
                 Some(_) => self.discard(|staging| staging.node == *node),
-                None => Err(ChangeRejection::new(RejectionCode::UndefinedObject, format!("node {node} does not exist"))),
+                None => Err(ChangeRejection::new(
+                    RejectionCode::UndefinedObject,
+                    format!("node {node} does not exist"),
+                )),
             },
             MetaChange::Lead { node } => {
                 (self.leads, self.leader) = (self.leads + 1, *node);
@@ -177,9 +209,10 @@ impl MetaState {
                 (self.cluster, self.key) = (*cluster, key.clone());
                 Ok(ChangeOutcome::Done)
             }
-            MetaChange::Bootstrap { .. } => {
-                Err(ChangeRejection::new(RejectionCode::DuplicateObject, "the cluster has an identity already"))
-            }
+            MetaChange::Bootstrap { .. } => Err(ChangeRejection::new(
+                RejectionCode::DuplicateObject,
+                "the cluster has an identity already",
+            )),
             MetaChange::ReserveEpochs { upto } => {
                 self.reserved = self.reserved.max(*upto);
                 Ok(ChangeOutcome::Done)
@@ -189,42 +222,81 @@ impl MetaState {
 
     /// Nodes that run shards.
     pub fn compute_nodes(&self) -> BTreeSet<NodeId> {
-        self.nodes.iter().filter(|(_, node)| node.has_role(NodeRole::Compute)).map(|(id, _)| *id).collect()
+        self.nodes
+            .iter()
+            .filter(|(_, node)| node.has_role(NodeRole::Compute))
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Brings the committed frontiers of an earlier state up to this one.
     pub fn advance_frontiers(&self, earlier: &MetaState, frontiers: &mut Frontiers) {
         let committed = self.generations.changes_since(&earlier.generations).map(|(job, _)| job);
-        for id in self.catalog.jobs.changes_since(&earlier.catalog.jobs).map(|(job, _)| job).chain(committed) {
+        for id in self
+            .catalog
+            .jobs
+            .changes_since(&earlier.catalog.jobs)
+            .map(|(job, _)| job)
+            .chain(committed)
+        {
             let Some(job) = self.catalog.jobs.get(&id) else {
                 frontiers.jobs.remove(&id);
                 continue;
             };
-            let committed = job.graph.tables.iter().map(|t| self.committed(t.id)).max().unwrap_or_default();
-            let generation = self.generations.get(&id).and_then(|ends| ends.last()).map_or(0, |(generation, _)| *generation);
+            let committed =
+                job.graph.tables.iter().map(|t| self.committed(t.id)).max().unwrap_or_default();
+            let generation = self
+                .generations
+                .get(&id)
+                .and_then(|ends| ends.last())
+                .map_or(0, |(generation, _)| *generation);
             frontiers.jobs.insert(id, Frontier { collected: committed, committed, generation });
         }
     }
 
-    fn restore(&mut self, backup: &[u8], cluster: u64, key: &[u8]) -> Result<ChangeOutcome, ChangeRejection> {
+    fn restore(
+        &mut self,
+        backup: &[u8],
+        cluster: u64,
+        key: &[u8],
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         if self.cluster != 0 || !self.catalog.relations.is_empty() {
-            return Err(ChangeRejection::new(RejectionCode::DuplicateObject, "a backup can be restored only into a new cluster"));
+            return Err(ChangeRejection::new(
+                RejectionCode::DuplicateObject,
+                "a backup can be restored only into a new cluster",
+            ));
         }
-        let old =
-            Self::decode(backup).map_err(|e| ChangeRejection::new(RejectionCode::Stale, format!("the backup cannot be read: {e}")))?;
+        let old = Self::decode(backup).map_err(|e| {
+            ChangeRejection::new(RejectionCode::Stale, format!("the backup cannot be read: {e}"))
+        })?;
         // Coordinator numbers are part of generations and must never be reused.
-        let (commands, leads, leader) = (self.commands.max(old.commands), self.leads.max(old.leads) + 1, self.leader);
+        let (commands, leads, leader) =
+            (self.commands.max(old.commands), self.leads.max(old.leads) + 1, self.leader);
         // The backup's nodes are not part of the new cluster.
-        *self = MetaState { commands, leads, leader, cluster, key: key.to_vec(), nodes: BTreeMap::new(), last_node: 0, ..old };
+        *self = MetaState {
+            commands,
+            leads,
+            leader,
+            cluster,
+            key: key.to_vec(),
+            nodes: BTreeMap::new(),
+            last_node: 0,
+            ..old
+        };
         self.discard(|_| true)
     }
 
-    fn register(&mut self, node: Option<NodeId>, info: &NodeInfo) -> Result<ChangeOutcome, ChangeRejection> {
+    fn register(
+        &mut self,
+        node: Option<NodeId>,
+        info: &NodeInfo,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         if let Some(id) = node {
             if !self.nodes.contains_key(&id) {
                 let message = format!("node {id} does not belong to the cluster any more");
                 let mut rejection = ChangeRejection::new(RejectionCode::UndefinedObject, message);
-                rejection.hint = Some("Start it with an empty data directory: it joins as a new node.".into());
+                rejection.hint =
+                    Some("Start it with an empty data directory: it joins as a new node.".into());
                 return Err(rejection);
             }
             self.nodes.insert(id, info.clone());
@@ -243,10 +315,17 @@ impl MetaState {
             self.check_readable(*id)?;
         }
         if new.staging.is_none() {
-            std::iter::once(&relation).chain(&new.sequences).try_for_each(|new| self.check_place(new))?;
+            std::iter::once(&relation)
+                .chain(&new.sequences)
+                .try_for_each(|new| self.check_place(new))?;
         }
         let id = ObjectId(self.next_object);
-        relation.rules.foreign_keys.iter_mut().filter(|key| key.parent == ObjectId(0)).for_each(|key| key.parent = id);
+        relation
+            .rules
+            .foreign_keys
+            .iter_mut()
+            .filter(|key| key.parent == ObjectId(0))
+            .for_each(|key| key.parent = id);
         relation.id = id;
         let mut job = None;
         if let Some(graph) = &new.graph {
@@ -254,7 +333,10 @@ impl MetaState {
             let mut next = self.next;
             let mut graph = graph.clone();
             if !graph.renumber(id.into(), &mut next, |upstream| self.catalog.output_of(upstream)) {
-                return Err(ChangeRejection::new(RejectionCode::BrokenGraph, "the plan reads a relation that does not exist"));
+                return Err(ChangeRejection::new(
+                    RejectionCode::BrokenGraph,
+                    "the plan reads a relation that does not exist",
+                ));
             }
             if let Some(table) = &mut relation.table {
                 table.0 += first_table - 1;
@@ -272,7 +354,9 @@ impl MetaState {
         self.next_object = first_sequence + new.sequences.len() as u32;
         let ids = (id.0..self.next_object).map(ObjectId);
         let catalog = self.change_catalog();
-        catalog.failed_jobs.retain(|_, failed| (&failed.schema_name, &failed.name) != (&relation.schema_name, &relation.name));
+        catalog.failed_jobs.retain(|_, failed| {
+            (&failed.schema_name, &failed.name) != (&relation.schema_name, &relation.name)
+        });
         if let Some(staging) = &new.staging {
             catalog.staged.extend(ids.map(|id| (id, staging.clone())));
         } else if let Some(privileges) = catalog.initial_acl(&relation) {
@@ -300,7 +384,9 @@ impl MetaState {
 
     /// Whether a new relation may read this one.
     fn check_readable(&self, id: ObjectId) -> Result<(), ChangeRejection> {
-        let Some(relation) = self.catalog.relations.get(&id).filter(|r| self.catalog.is_visible(r.id)) else {
+        let Some(relation) =
+            self.catalog.relations.get(&id).filter(|r| self.catalog.is_visible(r.id))
+        else {
             let message = format!("relation with ID {id} does not exist");
             let mut rejection = ChangeRejection::new(RejectionCode::UndefinedTable, message);
             rejection.detail = Some("It was dropped while the statement was being planned.".into());
@@ -308,7 +394,8 @@ impl MetaState {
         };
         match self.catalog.jobs.get(&id.into()).map(|j| &j.status) {
             Some(JobStatus::Quarantined { reason }) => {
-                let message = format!("{} \"{}\" is quarantined", relation.kind.name(), relation.name);
+                let message =
+                    format!("{} \"{}\" is quarantined", relation.kind.name(), relation.name);
                 let mut rejection = ChangeRejection::new(RejectionCode::NotReady, message);
                 rejection.detail = Some(reason.clone());
                 rejection.hint = Some("Fix the cause, then run RECOVER.".into());
@@ -319,8 +406,11 @@ impl MetaState {
     }
 
     pub(crate) fn set_status(&mut self, jobs: &[JobId], status: &JobStatus) {
-        let changed: Vec<JobId> =
-            jobs.iter().copied().filter(|id| self.catalog.jobs.get(id).is_some_and(|j| j.status != *status)).collect();
+        let changed: Vec<JobId> = jobs
+            .iter()
+            .copied()
+            .filter(|id| self.catalog.jobs.get(id).is_some_and(|j| j.status != *status))
+            .collect();
         if changed.is_empty() {
             return;
         }
@@ -333,32 +423,55 @@ impl MetaState {
     }
 
     /// Also drops staged relations that depend on them, whose transactions will fail.
-    pub(crate) fn drop_relations(&mut self, ids: &[ObjectId]) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn drop_relations(
+        &mut self,
+        ids: &[ObjectId],
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let named = ids;
         let mut ids: BTreeSet<ObjectId> = ids.iter().copied().collect();
         let mut open = Vec::from_iter(ids.iter().copied());
         while let Some(id) = open.pop() {
-            open.extend(self.catalog.dependents(id).map(|r| r.id).filter(|id| self.catalog.staged.contains_key(id) && ids.insert(*id)));
+            open.extend(
+                self.catalog
+                    .dependents(id)
+                    .map(|r| r.id)
+                    .filter(|id| self.catalog.staged.contains_key(id) && ids.insert(*id)),
+            );
         }
         for id in &ids {
             let Some(relation) = self.catalog.relations.get(id) else {
-                return Err(ChangeRejection::new(RejectionCode::UndefinedTable, format!("relation with ID {id} does not exist")));
+                return Err(ChangeRejection::new(
+                    RejectionCode::UndefinedTable,
+                    format!("relation with ID {id} does not exist"),
+                ));
             };
-            let all = self.catalog.dependents(*id).chain(self.catalog.referencing(*id).map(|(child, _)| child));
+            let all = self
+                .catalog
+                .dependents(*id)
+                .chain(self.catalog.referencing(*id).map(|(child, _)| child));
             let dependents: Vec<&Arc<Relation>> = all.filter(|d| !ids.contains(&d.id)).collect();
             if !dependents.is_empty() {
                 return Err(dependents_rejection(relation, &dependents));
             }
         }
-        let is_owned = |r: &&Arc<Relation>| r.owning_table().is_some_and(|table| ids.contains(&table));
-        let owned: Vec<ObjectId> = self.catalog.relations.values().filter(is_owned).map(|r| r.id).collect();
+        let is_owned =
+            |r: &&Arc<Relation>| r.owning_table().is_some_and(|table| ids.contains(&table));
+        let owned: Vec<ObjectId> =
+            self.catalog.relations.values().filter(is_owned).map(|r| r.id).collect();
         ids.extend(owned);
         let catalog = self.change_catalog();
-        let error = Error::user(SqlState::UNDEFINED_OBJECT, "an object that it reads was dropped or replaced");
+        let error = Error::user(
+            SqlState::UNDEFINED_OBJECT,
+            "an object that it reads was dropped or replaced",
+        );
         let orphans = catalog.pending_replacements().filter(|(new, pending)| {
-            catalog.is_background(new.id) && ids.contains(&new.id) && !named.contains(&new.id) && !ids.contains(&pending.old)
+            catalog.is_background(new.id)
+                && ids.contains(&new.id)
+                && !named.contains(&new.id)
+                && !ids.contains(&pending.old)
         });
-        let failures: Vec<_> = orphans.map(|(new, _)| (new.id, Arc::new(FailedJob::new(new, &error)))).collect();
+        let failures: Vec<_> =
+            orphans.map(|(new, _)| (new.id, Arc::new(FailedJob::new(new, &error)))).collect();
         catalog.failed_jobs.extend(failures);
         catalog.staged.retain(|id, _| !ids.contains(id));
         catalog.followed.retain(|relation, _| !ids.contains(relation));
@@ -384,9 +497,10 @@ impl MetaState {
     /// Rejects a commit that names a file which garbage collection may have deleted.
     fn check_fence(&self, delta: &VersionDelta) -> Result<(), ChangeRejection> {
         match self.version.fenced_file(delta) {
-            Some(file) => {
-                Err(ChangeRejection::new(RejectionCode::Fenced, format!("the commit is too late: {file} was released for deletion")))
-            }
+            Some(file) => Err(ChangeRejection::new(
+                RejectionCode::Fenced,
+                format!("the commit is too late: {file} was released for deletion"),
+            )),
             None => Ok(()),
         }
     }
@@ -410,7 +524,9 @@ impl MetaState {
             .collect::<BTreeSet<_>>()
             .into_iter()
             .collect();
-        if let Some((table, _)) = delta.committed.iter().find(|(table, epoch)| *epoch <= self.committed(*table)) {
+        if let Some((table, _)) =
+            delta.committed.iter().find(|(table, epoch)| *epoch <= self.committed(*table))
+        {
             return Err(ChangeRejection::new(
                 RejectionCode::Stale,
                 format!(
@@ -422,25 +538,41 @@ impl MetaState {
             ));
         }
         if !self.change_version(&delta) {
-            return Err(ChangeRejection::new(RejectionCode::Stale, "the checkpoint removes files that are not there"));
+            return Err(ChangeRejection::new(
+                RejectionCode::Stale,
+                "the checkpoint removes files that are not there",
+            ));
         }
-        let ready: Vec<JobId> =
-            commit.ready.iter().copied().filter(|id| self.catalog.jobs.get(id).is_some_and(|j| j.status == JobStatus::Creating)).collect();
+        let ready: Vec<JobId> = commit
+            .ready
+            .iter()
+            .copied()
+            .filter(|id| self.catalog.jobs.get(id).is_some_and(|j| j.status == JobStatus::Creating))
+            .collect();
         self.set_status(&ready, &JobStatus::Running);
-        for (job, generation) in commit.generations.iter().filter(|(job, _)| self.catalog.jobs.contains_key(job)) {
+        for (job, generation) in
+            commit.generations.iter().filter(|(job, _)| self.catalog.jobs.contains_key(job))
+        {
             note_end(self.generations.entry(*job).or_default(), *generation, commit.epoch);
         }
         Ok(ChangeOutcome::Done)
     }
 
-    fn commit_compaction(&mut self, delta: &VersionDelta) -> Result<ChangeOutcome, ChangeRejection> {
+    fn commit_compaction(
+        &mut self,
+        delta: &VersionDelta,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         self.check_fence(delta)?;
         let mut live = tables_of(self.catalog.jobs.values());
         live.extend(self.catalog.replaced.values().map(|old| old.table.id));
         let mut delta = delta.clone();
         delta.committed.clear();
-        delta.dropped =
-            delta.added.iter().flat_map(|(_, sst)| sst.tables.iter().map(|t| t.table)).filter(|table| !live.contains(table)).collect();
+        delta.dropped = delta
+            .added
+            .iter()
+            .flat_map(|(_, sst)| sst.tables.iter().map(|t| t.table))
+            .filter(|table| !live.contains(table))
+            .collect();
         if self.change_version(&delta) {
             Ok(ChangeOutcome::Done)
         } else {
@@ -475,9 +607,14 @@ fn tables_of<'j>(jobs: impl Iterator<Item = &'j Arc<Job>>) -> BTreeSet<TableId> 
 
 fn dependents_rejection(relation: &Relation, dependents: &[&Arc<Relation>]) -> ChangeRejection {
     let what = format!("{} {}", relation.kind.name(), relation.name);
-    let mut rejection =
-        ChangeRejection::new(RejectionCode::DependentObjects, format!("cannot drop {what} because other objects depend on it"));
-    let lines: Vec<String> = dependents.iter().map(|d| format!("{} {} depends on {what}", d.kind.name(), d.name)).collect();
+    let mut rejection = ChangeRejection::new(
+        RejectionCode::DependentObjects,
+        format!("cannot drop {what} because other objects depend on it"),
+    );
+    let lines: Vec<String> = dependents
+        .iter()
+        .map(|d| format!("{} {} depends on {what}", d.kind.name(), d.name))
+        .collect();
     rejection.detail = Some(lines.join("\n"));
     rejection.hint = Some("Use DROP ... CASCADE to drop the dependent objects too.".into());
     rejection

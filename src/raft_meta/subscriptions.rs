@@ -17,10 +17,18 @@ fn role_of(cursor: &str) -> Option<&str> {
 
 impl MetaState {
     /// Records that a relation has a change feed reader, and removes expired entries.
-    pub(crate) fn follow(&mut self, relation: ObjectId, now_ms: u64, until_ms: u64) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn follow(
+        &mut self,
+        relation: ObjectId,
+        now_ms: u64,
+        until_ms: u64,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let relation = self.catalog.feed_successor(relation);
         if self.catalog.relations.get(&relation).is_none_or(|r| r.table.is_none()) {
-            return Err(ChangeRejection::new(RejectionCode::UndefinedTable, format!("relation with ID {relation} does not exist")));
+            return Err(ChangeRejection::new(
+                RejectionCode::UndefinedTable,
+                format!("relation with ID {relation} does not exist"),
+            ));
         }
         // Plans do not depend on this, so the catalog version is unchanged.
         let followed = &mut Arc::make_mut(&mut self.catalog).followed;
@@ -30,20 +38,37 @@ impl MetaState {
     }
 
     fn subscription_mut(&mut self, id: ObjectId) -> Option<&mut Subscription> {
-        Arc::make_mut(Arc::make_mut(&mut self.catalog).relations.get_mut(&id)?).subscription.as_mut()
+        Arc::make_mut(Arc::make_mut(&mut self.catalog).relations.get_mut(&id)?)
+            .subscription
+            .as_mut()
     }
 
     /// The table that a subscription reads, and its newest commit. `None` for other relations, and while a node would apply commands as an earlier release does.
     fn subscribed_table(&self, id: ObjectId) -> Option<(TableId, Epoch)> {
-        let subscription = self.catalog.relations.get(&id)?.subscription.as_ref().filter(|_| self.codec >= EXACT_POSITIONS)?;
+        let subscription = self
+            .catalog
+            .relations
+            .get(&id)?
+            .subscription
+            .as_ref()
+            .filter(|_| self.codec >= EXACT_POSITIONS)?;
         let table = self.catalog.relations.get(&subscription.of)?.table?;
         Some((table, self.committed(table)))
     }
 
     /// Retains every commit after the newest one. A compaction that is under way merges only files from before, so it loses none of them.
     fn retain_changes(&mut self, id: ObjectId) {
-        let Some(newest) = self.subscribed_table(id).filter(|(table, _)| !self.version.history.contains_key(table)) else { return };
-        self.change_version(&VersionDelta { committed: vec![newest], history: vec![newest], ..VersionDelta::default() });
+        let Some(newest) = self
+            .subscribed_table(id)
+            .filter(|(table, _)| !self.version.history.contains_key(table))
+        else {
+            return;
+        };
+        self.change_version(&VersionDelta {
+            committed: vec![newest],
+            history: vec![newest],
+            ..VersionDelta::default()
+        });
     }
 
     /// Earlier releases began a subscription's history with the next commit, which may still be to come.
@@ -70,8 +95,16 @@ impl MetaState {
     }
 
     /// Never moves a cursor back: the request of a cancelled statement may arrive after a later one.
-    pub(crate) fn advance_cursor(&mut self, id: ObjectId, cursor: &str, epoch: Epoch, rows: u64) -> Result<ChangeOutcome, ChangeRejection> {
-        if self.subscription_mut(id).and_then(|s| s.position(cursor)) < Some(FeedPosition { epoch, rows }) {
+    pub(crate) fn advance_cursor(
+        &mut self,
+        id: ObjectId,
+        cursor: &str,
+        epoch: Epoch,
+        rows: u64,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
+        if self.subscription_mut(id).and_then(|s| s.position(cursor))
+            < Some(FeedPosition { epoch, rows })
+        {
             self.set_cursor(id, cursor, Some(epoch))?;
             if let Some(subscription) = self.subscription_mut(id).filter(|_| rows > 0) {
                 subscription.offsets.insert(cursor.to_owned(), rows);
@@ -81,13 +114,23 @@ impl MetaState {
     }
 
     /// Sets the position of a subscription's cursor.
-    pub(crate) fn set_cursor(&mut self, id: ObjectId, cursor: &str, epoch: Option<Epoch>) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn set_cursor(
+        &mut self,
+        id: ObjectId,
+        cursor: &str,
+        epoch: Option<Epoch>,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let Some(subscription) = self.subscription_mut(id) else {
-            return Err(ChangeRejection::new(RejectionCode::UndefinedTable, "the subscription does not exist any more"));
+            return Err(ChangeRejection::new(
+                RejectionCode::UndefinedTable,
+                "the subscription does not exist any more",
+            ));
         };
         let of_role = subscription.cursors.keys().filter(|other| role_of(other) == role_of(cursor));
         match epoch {
-            Some(_) if !subscription.cursors.contains_key(cursor) && of_role.count() >= MAX_CURSORS => {
+            Some(_)
+                if !subscription.cursors.contains_key(cursor) && of_role.count() >= MAX_CURSORS =>
+            {
                 return Err(ChangeRejection::new(
                     RejectionCode::NotReady,
                     format!("a subscription has at most {MAX_CURSORS} cursors for each role"),

@@ -25,14 +25,19 @@ pub fn preview_catalog(catalog: &Arc<Catalog>, changes: &[CatalogChange]) -> Res
 }
 
 /// A catalog with a further relation whose job counts as running, and its ID. Nothing is built.
-pub fn preview_relation(catalog: &Arc<Catalog>, new: &NewRelation) -> Result<(Arc<Catalog>, ObjectId)> {
+pub fn preview_relation(
+    catalog: &Arc<Catalog>,
+    new: &NewRelation,
+) -> Result<(Arc<Catalog>, ObjectId)> {
     let id = ObjectId(catalog.relations.keys().next_back().map_or(1, |id| id.0 + 1));
     let mut next = NextIds::default();
     for graph in catalog.jobs.values().map(|job| &job.graph) {
-        next.fragment = graph.fragments.iter().map(|fragment| fragment.id.0 + 1).fold(next.fragment, u32::max);
+        next.fragment =
+            graph.fragments.iter().map(|fragment| fragment.id.0 + 1).fold(next.fragment, u32::max);
         next.table = graph.tables.iter().map(|table| table.id.0 + 1).fold(next.table, u32::max);
     }
-    let mut state = MetaState { catalog: catalog.clone(), next_object: id.0, next, ..MetaState::default() };
+    let mut state =
+        MetaState { catalog: catalog.clone(), next_object: id.0, next, ..MetaState::default() };
     state.create(new).map_err(|rejection| rejection.to_error())?;
     state.set_status(&[id.into()], &JobStatus::Running);
     Ok((state.catalog, id))
@@ -40,7 +45,13 @@ pub fn preview_relation(catalog: &Arc<Catalog>, new: &NewRelation) -> Result<(Ar
 
 pub(crate) fn concurrent(what: String) -> ChangeRejection {
     let hint = Some("Run the transaction again.".to_owned());
-    ChangeRejection { hint, ..ChangeRejection::new(RejectionCode::Changed, format!("could not serialize access: {what}")) }
+    ChangeRejection {
+        hint,
+        ..ChangeRejection::new(
+            RejectionCode::Changed,
+            format!("could not serialize access: {what}"),
+        )
+    }
 }
 
 fn dropped() -> ChangeRejection {
@@ -48,7 +59,10 @@ fn dropped() -> ChangeRejection {
 }
 
 impl MetaState {
-    pub(crate) fn apply_all(&mut self, changes: &[CatalogChange]) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn apply_all(
+        &mut self,
+        changes: &[CatalogChange],
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let mut next = self.clone();
         changes.iter().try_for_each(|change| next.change_objects(change).map(drop))?;
         *self = next;
@@ -64,14 +78,24 @@ impl MetaState {
             ));
         }
         if self.catalog.find_any(&relation.schema_name, &relation.name).is_some() {
-            return Err(ChangeRejection::new(RejectionCode::DuplicateTable, format!("relation \"{}\" already exists", relation.name)));
+            return Err(ChangeRejection::new(
+                RejectionCode::DuplicateTable,
+                format!("relation \"{}\" already exists", relation.name),
+            ));
         }
         self.check_references(relation)
     }
 
     pub(crate) fn check_references(&self, relation: &Relation) -> Result<(), ChangeRejection> {
-        let parents = relation.rules.foreign_keys.iter().map(|key| &key.parent).filter(|id| **id != relation.id);
-        let is_gone = |id: &ObjectId| !self.catalog.relations.contains_key(id) || self.catalog.staged.contains_key(id);
+        let parents = relation
+            .rules
+            .foreign_keys
+            .iter()
+            .map(|key| &key.parent)
+            .filter(|id| **id != relation.id);
+        let is_gone = |id: &ObjectId| {
+            !self.catalog.relations.contains_key(id) || self.catalog.staged.contains_key(id)
+        };
         if parents.chain(&relation.depends_on).any(is_gone) {
             return Err(dropped());
         }
@@ -80,7 +104,13 @@ impl MetaState {
 
     pub(crate) fn publish(&mut self, ids: &[ObjectId]) -> Result<ChangeOutcome, ChangeRejection> {
         for id in ids {
-            let relation = self.catalog.relations.get(id).filter(|_| self.catalog.staged.contains_key(id)).cloned().ok_or_else(dropped)?;
+            let relation = self
+                .catalog
+                .relations
+                .get(id)
+                .filter(|_| self.catalog.staged.contains_key(id))
+                .cloned()
+                .ok_or_else(dropped)?;
             self.check_place(&relation)?;
             let catalog = self.change_catalog();
             catalog.staged.remove(id);
@@ -93,33 +123,71 @@ impl MetaState {
     }
 
     pub(crate) fn published(&self, id: ObjectId) -> Result<&Arc<Relation>, ChangeRejection> {
-        self.catalog.relations.get(&id).filter(|_| !self.catalog.staged.contains_key(&id)).ok_or_else(dropped)
+        self.catalog
+            .relations
+            .get(&id)
+            .filter(|_| !self.catalog.staged.contains_key(&id))
+            .ok_or_else(dropped)
     }
 
-    fn check_readers(&self, relation: &Relation, known: impl Fn(ObjectId) -> bool) -> Result<(), ChangeRejection> {
-        let Some(new) = self.catalog.dependents(relation.id).find(|r| !known(r.id) && !self.catalog.staged.contains_key(&r.id)) else {
+    fn check_readers(
+        &self,
+        relation: &Relation,
+        known: impl Fn(ObjectId) -> bool,
+    ) -> Result<(), ChangeRejection> {
+        let Some(new) = self
+            .catalog
+            .dependents(relation.id)
+            .find(|r| !known(r.id) && !self.catalog.staged.contains_key(&r.id))
+        else {
             return Ok(());
         };
-        Err(concurrent(format!("{} \"{}\" was created concurrently and reads \"{}\"", new.kind.name(), new.name, relation.name)))
+        Err(concurrent(format!(
+            "{} \"{}\" was created concurrently and reads \"{}\"",
+            new.kind.name(),
+            new.name,
+            relation.name
+        )))
     }
 
-    pub(crate) fn expect(&self, seen: &Relation, readers: Option<&[ObjectId]>) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn expect(
+        &self,
+        seen: &Relation,
+        readers: Option<&[ObjectId]>,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let known = self.published(seen.id)?;
-        let is_reconfigured = self.has_other_options(known, seen) || seen.spec.is_some() && known.definition != seen.definition;
-        if known.name != seen.name || known.rules != seen.rules || !known.has_columns(&seen.columns) || is_reconfigured {
-            return Err(concurrent(format!("{} \"{}\" was altered concurrently", seen.kind.name(), seen.name)));
+        let is_reconfigured = self.has_other_options(known, seen)
+            || seen.spec.is_some() && known.definition != seen.definition;
+        if known.name != seen.name
+            || known.rules != seen.rules
+            || !known.has_columns(&seen.columns)
+            || is_reconfigured
+        {
+            return Err(concurrent(format!(
+                "{} \"{}\" was altered concurrently",
+                seen.kind.name(),
+                seen.name
+            )));
         }
-        self.check_readers(known, |id| readers.is_none_or(|readers| readers.contains(&id))).map(|()| ChangeOutcome::Done)
+        self.check_readers(known, |id| readers.is_none_or(|readers| readers.contains(&id)))
+            .map(|()| ChangeOutcome::Done)
     }
 
-    pub(crate) fn supersede(&mut self, pairs: &[(ObjectId, ObjectId)]) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn supersede(
+        &mut self,
+        pairs: &[(ObjectId, ObjectId)],
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         // An index that is rebuilt alone stays for the joins that read it.
         let is_joined = |old: ObjectId| {
-            self.catalog.relations.get(&old).is_some_and(|r| r.index.is_some()) && self.catalog.dependents(old).next().is_some()
+            self.catalog.relations.get(&old).is_some_and(|r| r.index.is_some())
+                && self.catalog.dependents(old).next().is_some()
         };
-        let retires = self.catalog.codec >= eddyline_protocol::codec::PACKED && matches!(pairs, [(old, _)] if is_joined(*old));
+        let retires = self.catalog.codec >= eddyline_protocol::codec::PACKED
+            && matches!(pairs, [(old, _)] if is_joined(*old));
         for (old, _) in pairs.iter().filter(|_| !retires) {
-            self.check_readers(self.published(*old)?, |id| pairs.iter().any(|(old, _)| *old == id))?;
+            self.check_readers(self.published(*old)?, |id| {
+                pairs.iter().any(|(old, _)| *old == id)
+            })?;
         }
         for (old, new) in pairs {
             let catalog = self.change_catalog();
@@ -128,27 +196,53 @@ impl MetaState {
             refresh_source_options(catalog, *new);
             match catalog.relations.get_mut(old).filter(|_| retires).map(Arc::make_mut) {
                 Some(index) => index.name = index.retired_name(),
-                None => drop(catalog.staged.insert(*old, StagingOwner { replaces: None, ..staging })),
+                None => {
+                    drop(catalog.staged.insert(*old, StagingOwner { replaces: None, ..staging }))
+                }
             }
             self.restart_subscription(*new);
             if self.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
                 self.record_swap(*old, *new);
                 let relation = self.published(*new)?;
-                if self.catalog.with_dependents([*new]).iter().any(|dependent| relation.depends_on.contains(dependent)) {
-                    return Err(concurrent(format!("\"{}\" would depend on itself", relation.name)));
+                if self
+                    .catalog
+                    .with_dependents([*new])
+                    .iter()
+                    .any(|dependent| relation.depends_on.contains(dependent))
+                {
+                    return Err(concurrent(format!(
+                        "\"{}\" would depend on itself",
+                        relation.name
+                    )));
                 }
             }
         }
-        pairs.iter().try_for_each(|(_, new)| self.check_references(self.published(*new)?)).map(|()| ChangeOutcome::Done)
+        pairs
+            .iter()
+            .try_for_each(|(_, new)| self.check_references(self.published(*new)?))
+            .map(|()| ChangeOutcome::Done)
     }
 
-    pub(crate) fn discard(&mut self, is_meant: impl Fn(&StagingOwner) -> bool) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn discard(
+        &mut self,
+        is_meant: impl Fn(&StagingOwner) -> bool,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         let catalog = &self.catalog;
-        let mut ids: Vec<ObjectId> = catalog.staged.iter().filter(|(_, staging)| is_meant(staging)).map(|(id, _)| *id).collect();
+        let mut ids: Vec<ObjectId> = catalog
+            .staged
+            .iter()
+            .filter(|(_, staging)| is_meant(staging))
+            .map(|(id, _)| *id)
+            .collect();
         if catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
             // A retired index goes with its last reader.
-            let retired = catalog.relations.values().filter(|index| index.is_retired() && !catalog.staged.contains_key(&index.id));
-            let unread = retired.map(|index| index.id).filter(|index| catalog.dependents(*index).all(|reader| ids.contains(&reader.id)));
+            let retired = catalog
+                .relations
+                .values()
+                .filter(|index| index.is_retired() && !catalog.staged.contains_key(&index.id));
+            let unread = retired
+                .map(|index| index.id)
+                .filter(|index| catalog.dependents(*index).all(|reader| ids.contains(&reader.id)));
             ids.extend(unread.collect::<Vec<_>>());
         }
         if ids.is_empty() { Ok(ChangeOutcome::Done) } else { self.drop_relations(&ids) }

@@ -38,7 +38,8 @@ pub const WRITE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else
 /// An idle side sends a heartbeat at this interval.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// The connection fails if nothing is received for this long. Unoptimised code can keep a busy node's runtime from sending for seconds.
-pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(if cfg!(all(debug_assertions, not(test))) { 10 } else { 2 });
+pub const HEARTBEAT_TIMEOUT: Duration =
+    Duration::from_secs(if cfg!(all(debug_assertions, not(test))) { 10 } else { 2 });
 
 /// Serves incoming calls and streams.
 ///
@@ -54,7 +55,12 @@ pub trait RpcHandler: Send + Sync + 'static {
     fn call(&self, method: u32, payload: Bytes) -> BoxFuture<'_, Result<Bytes>>;
 
     /// Serves a stream until it returns; an error is sent to the other side.
-    fn stream<'a>(&'a self, method: u32, _opening: Bytes, _stream: &'a mut RpcStream) -> BoxFuture<'a, Result<()>> {
+    fn stream<'a>(
+        &'a self,
+        method: u32,
+        _opening: Bytes,
+        _stream: &'a mut RpcStream,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { Err(Error::internal(format!("no stream {method} is served here"))) })
     }
 }
@@ -91,17 +97,24 @@ struct StreamEntry {
 
 impl RpcConnection {
     /// Performs the handshake and starts the reader and writer tasks. `connected`: this side opened the socket.
-    pub async fn start<T>(socket: T, own: &Hello, connected: bool, handler: Arc<dyn RpcHandler>) -> Result<Self>
+    pub async fn start<T>(
+        socket: T,
+        own: &Hello,
+        connected: bool,
+        handler: Arc<dyn RpcHandler>,
+    ) -> Result<Self>
     where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let (reads, writes) = (SocketActivity::new(), SocketActivity::new());
-        let socket = InspectReader::new(InspectWriter::new(socket, writes.recorder()), reads.recorder());
+        let socket =
+            InspectReader::new(InspectWriter::new(socket, writes.recorder()), reads.recorder());
         let (framed, other) = exchange_hello(socket, own, HANDSHAKE_TIMEOUT).await?;
         handler.admit(&other)?;
         let (sink, source) = framed.split();
         let (out, queue) = mpsc::channel(SEND_QUEUE_FRAMES);
-        let table = MultiplexTable { next: if connected { 1 } else { 2 }, ..MultiplexTable::default() };
+        let table =
+            MultiplexTable { next: if connected { 1 } else { 2 }, ..MultiplexTable::default() };
         let inner = Arc::new(ConnectionInner {
             other,
             out,
@@ -140,7 +153,10 @@ impl RpcConnection {
     /// Sends a request and waits at most `wait` for the response. After an `Unavailable` error the request may still have been executed.
     pub async fn call(&self, method: u32, payload: Bytes, wait: Duration) -> Result<Bytes> {
         if payload.len() > MAX_CALL_BYTES {
-            return Err(Error::internal(format!("RPC request of {} bytes is too large", payload.len())));
+            return Err(Error::internal(format!(
+                "RPC request of {} bytes is too large",
+                payload.len()
+            )));
         }
         let (sender, answer) = oneshot::channel();
         let id = self.register(|table, id| {
@@ -155,7 +171,11 @@ impl RpcConnection {
         let result = clock::timeout(wait, work).await;
         self.inner.table.lock().calls.remove(&id);
         result.unwrap_or_else(|| {
-            Err(Error::unavailable(format!("node {} did not answer within {} ms", self.inner.other.node, wait.as_millis())))
+            Err(Error::unavailable(format!(
+                "node {} did not answer within {} ms",
+                self.inner.other.node,
+                wait.as_millis()
+            )))
         })
     }
 
@@ -170,8 +190,16 @@ impl RpcConnection {
         let mut frame = RpcFrame::new(FrameKind::Open, id, opening);
         frame.method = method;
         let sent = clock::timeout(wait, self.inner.out.send(frame)).await;
-        sent.ok_or_else(|| Error::unavailable("timed out opening a stream to a node"))?.map_err(|_| connection_lost())?;
-        Ok(RpcStream { id, shared, out: self.inner.out.clone(), inbox, closed: false, codec: self.inner.other.common_codec() })
+        sent.ok_or_else(|| Error::unavailable("timed out opening a stream to a node"))?
+            .map_err(|_| connection_lost())?;
+        Ok(RpcStream {
+            id,
+            shared,
+            out: self.inner.out.clone(),
+            inbox,
+            closed: false,
+            codec: self.inner.other.common_codec(),
+        })
     }
 
     /// Closes the connection and fails all pending calls and streams.
@@ -236,11 +264,17 @@ impl RpcConnection {
             match writes.idle_timeout(WRITE_TIMEOUT, write).await {
                 Some(Ok(())) => {}
                 Some(Err(e)) => {
-                    self.finish(Error::unavailable(format!("the connection to node {} broke: {e}", self.inner.other.node)));
+                    self.finish(Error::unavailable(format!(
+                        "the connection to node {} broke: {e}",
+                        self.inner.other.node
+                    )));
                     break;
                 }
                 None => {
-                    self.finish(Error::unavailable(format!("node {} takes no bytes", self.inner.other.node)));
+                    self.finish(Error::unavailable(format!(
+                        "node {} takes no bytes",
+                        self.inner.other.node
+                    )));
                     break;
                 }
             }
@@ -248,8 +282,11 @@ impl RpcConnection {
         let _ = clock::timeout(Duration::from_secs(1), sink.close()).await;
     }
 
-    async fn read_loop<T>(self, mut source: SplitStream<Framed<T, LengthDelimitedCodec>>, reads: SocketActivity)
-    where
+    async fn read_loop<T>(
+        self,
+        mut source: SplitStream<Framed<T, LengthDelimitedCodec>>,
+        reads: SocketActivity,
+    ) where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut end = self.inner.end.subscribe();
@@ -259,13 +296,26 @@ impl RpcConnection {
                 _ = end.wait_for(Option::is_some) => return,
             };
             let Some(next) = next else {
-                tracing::warn!(node = self.inner.other.node, "heartbeat timed out; closing the connection");
-                return self.finish(Error::unavailable(format!("node {} is silent", self.inner.other.node)));
+                tracing::warn!(
+                    node = self.inner.other.node,
+                    "heartbeat timed out; closing the connection"
+                );
+                return self.finish(Error::unavailable(format!(
+                    "node {} is silent",
+                    self.inner.other.node
+                )));
             };
             let taken = match next {
-                Some(Ok(bytes)) => RpcFrame::read(bytes.freeze()).and_then(|frame| self.take(frame)),
-                Some(Err(e)) if e.kind() == ErrorKind::UnexpectedEof => Err(closed_by_peer(self.inner.other.node)),
-                Some(Err(e)) => Err(Error::unavailable(format!("the connection to node {} broke: {e}", self.inner.other.node))),
+                Some(Ok(bytes)) => {
+                    RpcFrame::read(bytes.freeze()).and_then(|frame| self.take(frame))
+                }
+                Some(Err(e)) if e.kind() == ErrorKind::UnexpectedEof => {
+                    Err(closed_by_peer(self.inner.other.node))
+                }
+                Some(Err(e)) => Err(Error::unavailable(format!(
+                    "the connection to node {} broke: {e}",
+                    self.inner.other.node
+                ))),
                 None => Err(closed_by_peer(self.inner.other.node)),
             };
             if let Err(error) = taken {
@@ -317,7 +367,10 @@ impl RpcConnection {
             }
             FrameKind::Credit => {
                 let table = self.inner.table.lock();
-                let fits = table.streams.get(&frame.stream).is_none_or(|e| e.shared.refund(frame.credit as usize));
+                let fits = table
+                    .streams
+                    .get(&frame.stream)
+                    .is_none_or(|e| e.shared.refund(frame.credit as usize));
                 if fits { Ok(()) } else { Err(protocol_error("more credit than it was given")) }
             }
             FrameKind::Close => {
@@ -336,7 +389,11 @@ impl RpcConnection {
     }
 
     fn check_number(&self, frame: &RpcFrame) -> Result<()> {
-        if frame.stream % 2 == self.inner.accepts { Ok(()) } else { Err(protocol_error("a stream number of the wrong side")) }
+        if frame.stream % 2 == self.inner.accepts {
+            Ok(())
+        } else {
+            Err(protocol_error("a stream number of the wrong side"))
+        }
     }
 
     fn serve_call(&self, frame: RpcFrame) -> Result<()> {
@@ -344,14 +401,22 @@ impl RpcConnection {
         let id = frame.stream;
         let Ok(permit) = self.inner.calls.clone().try_acquire_owned() else {
             let busy = RpcFrame::failure(id, &Error::unavailable("the node is busy"));
-            return self.inner.out.try_send(busy).map_err(|_| Error::unavailable("a node is not reading its responses"));
+            return self
+                .inner
+                .out
+                .try_send(busy)
+                .map_err(|_| Error::unavailable("a node is not reading its responses"));
         };
         let this = self.clone();
         spawn::task("rpc-call", async move {
             let answer = match this.inner.handler.call(frame.method, frame.payload).await {
-                Ok(payload) if payload.len() > MAX_CALL_BYTES => {
-                    RpcFrame::failure(id, &Error::internal(format!("RPC response of {} bytes is too large", payload.len())))
-                }
+                Ok(payload) if payload.len() > MAX_CALL_BYTES => RpcFrame::failure(
+                    id,
+                    &Error::internal(format!(
+                        "RPC response of {} bytes is too large",
+                        payload.len()
+                    )),
+                ),
                 Ok(payload) => RpcFrame::new(FrameKind::Response, id, payload),
                 Err(error) => RpcFrame::failure(id, &error),
             };
@@ -369,15 +434,32 @@ impl RpcConnection {
         {
             let mut table = self.inner.table.lock();
             if table.streams.len() >= MAX_STREAMS {
-                let busy = RpcFrame::failure(id, &Error::unavailable("the node has too many open streams"));
-                return self.inner.out.try_send(busy).map_err(|_| Error::unavailable("a node is not reading its responses"));
+                let busy = RpcFrame::failure(
+                    id,
+                    &Error::unavailable("the node has too many open streams"),
+                );
+                return self
+                    .inner
+                    .out
+                    .try_send(busy)
+                    .map_err(|_| Error::unavailable("a node is not reading its responses"));
             }
-            if table.streams.insert(id, StreamEntry { shared: shared.clone(), inbox: Some(sender) }).is_some() {
+            if table
+                .streams
+                .insert(id, StreamEntry { shared: shared.clone(), inbox: Some(sender) })
+                .is_some()
+            {
                 return Err(protocol_error("a stream number twice"));
             }
         }
-        let mut stream =
-            RpcStream { id, shared, out: self.inner.out.clone(), inbox, closed: false, codec: self.inner.other.common_codec() };
+        let mut stream = RpcStream {
+            id,
+            shared,
+            out: self.inner.out.clone(),
+            inbox,
+            closed: false,
+            codec: self.inner.other.common_codec(),
+        };
         let this = self.clone();
         spawn::task("rpc-stream", async move {
             match this.inner.handler.stream(frame.method, frame.payload, &mut stream).await {

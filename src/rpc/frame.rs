@@ -78,7 +78,8 @@ impl RpcFrame {
 
     /// Reads a frame's bytes.
     pub fn read(bytes: Bytes) -> Result<Self> {
-        RpcFrame::decode(bytes).map_err(|e| protocol_error(format!("a frame that cannot be decoded: {e}")))
+        RpcFrame::decode(bytes)
+            .map_err(|e| protocol_error(format!("a frame that cannot be decoded: {e}")))
     }
 }
 

@@ -100,29 +100,39 @@ impl From<Hello> for LocalEndpoint {
 }
 
 /// Performs the handshake. Returns the framed socket and the peer's message.
-pub async fn exchange_hello<T>(socket: T, own: &Hello, timeout: Duration) -> Result<(Framed<T, LengthDelimitedCodec>, Hello)>
+pub async fn exchange_hello<T>(
+    socket: T,
+    own: &Hello,
+    timeout: Duration,
+) -> Result<(Framed<T, LengthDelimitedCodec>, Hello)>
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
     let work = async {
         let small = LengthDelimitedCodec::builder().max_frame_length(MAX_HELLO_BYTES).new_codec();
         let mut framed = Framed::new(socket, small);
-        let lost = |e: std::io::Error| Error::unavailable(format!("a node disconnected during the handshake: {e}"));
+        let lost = |e: std::io::Error| {
+            Error::unavailable(format!("a node disconnected during the handshake: {e}"))
+        };
         framed.send(Bytes::from(own.encode_to_vec())).await.map_err(lost)?;
-        let bytes =
-            framed.next().await.ok_or_else(|| Error::unavailable("a node disconnected during the handshake"))?.map_err(|e| {
-                match e.kind() {
-                    std::io::ErrorKind::InvalidData => protocol_error("an invalid handshake"),
-                    _ => lost(e),
-                }
+        let bytes = framed
+            .next()
+            .await
+            .ok_or_else(|| Error::unavailable("a node disconnected during the handshake"))?
+            .map_err(|e| match e.kind() {
+                std::io::ErrorKind::InvalidData => protocol_error("an invalid handshake"),
+                _ => lost(e),
             })?;
-        let other = Hello::decode(bytes.freeze()).map_err(|_| protocol_error("an invalid handshake"))?;
+        let other =
+            Hello::decode(bytes.freeze()).map_err(|_| protocol_error("an invalid handshake"))?;
         check(own, &other)?;
         // Keep the read buffer: the peer may have sent frames right after its handshake.
         let framed = framed.map_codec(|_| codec());
         Ok((framed, other))
     };
-    clock::timeout(timeout, work).await.unwrap_or_else(|| Err(Error::unavailable("handshake with a node timed out")))
+    clock::timeout(timeout, work)
+        .await
+        .unwrap_or_else(|| Err(Error::unavailable("handshake with a node timed out")))
 }
 
 fn check(own: &Hello, other: &Hello) -> Result<()> {
@@ -134,11 +144,15 @@ fn check(own: &Hello, other: &Hello) -> Result<()> {
             "node {} speaks version {} of the protocol, this one version {PROTOCOL_VERSION}",
             other.node, other.version
         ))
-        .with_hint("Nodes are compatible with the previous release only. Upgrade one release at a time."));
+        .with_hint(
+            "Nodes are compatible with the previous release only. Upgrade one release at a time.",
+        ));
     }
     for (wanted, there) in [(other.wanted, own.node), (own.wanted, other.node)] {
         if wanted != 0 && wanted != there {
-            return Err(Error::unavailable(format!("expected node {wanted}, but node {there} is at its address")));
+            return Err(Error::unavailable(format!(
+                "expected node {wanted}, but node {there} is at its address"
+            )));
         }
     }
     if other.cluster != own.cluster && !other.cluster.is_empty() && !own.cluster.is_empty() {

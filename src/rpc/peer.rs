@@ -45,28 +45,52 @@ impl PeerInner {
             .await
             .ok_or_else(|| self.unreachable(&"timed out"))?
             .map_err(|e| self.unreachable(&e))?;
-        let Some(tls) = &transport.tls else { return RpcConnection::start(socket, hello, true, handler).await };
+        let Some(tls) = &transport.tls else {
+            return RpcConnection::start(socket, hello, true, handler).await;
+        };
         let secured = clock::timeout(HANDSHAKE_TIMEOUT, tls.connect(&self.address, socket)).await;
-        RpcConnection::start(secured.unwrap_or_else(|| Err(self.unreachable(&"no TLS handshake in time")))?, hello, true, handler).await
+        RpcConnection::start(
+            secured.unwrap_or_else(|| Err(self.unreachable(&"no TLS handshake in time")))?,
+            hello,
+            true,
+            handler,
+        )
+        .await
     }
 }
 
 impl RpcPeer {
     /// Does not connect yet. `handler` serves the peer's calls on this connection.
-    pub fn new(address: impl Into<String>, own: impl Into<LocalEndpoint>, handler: Arc<dyn RpcHandler>) -> Self {
-        RpcPeer { inner: Arc::new(PeerInner { address: address.into(), own: own.into(), handler, connection: Arc::default() }) }
+    pub fn new(
+        address: impl Into<String>,
+        own: impl Into<LocalEndpoint>,
+        handler: Arc<dyn RpcHandler>,
+    ) -> Self {
+        RpcPeer {
+            inner: Arc::new(PeerInner {
+                address: address.into(),
+                own: own.into(),
+                handler,
+                connection: Arc::default(),
+            }),
+        }
     }
 
     /// The connection, made if there is none. At most one attempt is under way; others wait for it.
     pub async fn connection(&self) -> Result<RpcConnection> {
         let mut slot = self.inner.connection.clone().lock_owned().await;
-        if let Some(OwnedConnection(connection)) = slot.as_ref().filter(|owned| owned.0.ended().is_none()) {
+        if let Some(OwnedConnection(connection)) =
+            slot.as_ref().filter(|owned| owned.0.ended().is_none())
+        {
             return Ok(connection.clone());
         }
         // The attempt outlives its caller, whose timeout may be shorter than a handshake.
         let inner = self.inner.clone();
         let attempt = spawn::task("rpc-connect", async move {
-            inner.connect().await.inspect(|connection| *slot = Some(OwnedConnection(connection.clone())))
+            inner
+                .connect()
+                .await
+                .inspect(|connection| *slot = Some(OwnedConnection(connection.clone())))
         });
         attempt.await.map_err(|e| self.inner.unreachable(&e))?
     }
@@ -74,9 +98,12 @@ impl RpcPeer {
     /// Makes a call. After a timeout the connection stays open: its heartbeats detect a dead node.
     pub async fn call(&self, method: u32, payload: Bytes, wait: Duration) -> Result<Bytes> {
         let started = clock::now();
-        let connection = clock::timeout(wait, self.connection())
-            .await
-            .unwrap_or_else(|| Err(Error::unavailable(format!("node at {} cannot be reached in time", self.inner.address))))?;
+        let connection = clock::timeout(wait, self.connection()).await.unwrap_or_else(|| {
+            Err(Error::unavailable(format!(
+                "node at {} cannot be reached in time",
+                self.inner.address
+            )))
+        })?;
         connection.call(method, payload, wait.saturating_sub(started.elapsed())).await
     }
 

@@ -11,7 +11,8 @@ const CONFIG_FILE_ERROR: SqlState = SqlState("F0000");
 
 /// Reads a certificate chain, leaf first.
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<std::result::Result<Vec<_>, _>>);
+    let read = CertificateDer::pem_file_iter(file)
+        .and_then(Iterator::collect::<std::result::Result<Vec<_>, _>>);
     let found = read.map_err(|e| unusable(file, &e))?;
     if found.is_empty() { Err(unusable(file, &"it holds no certificate")) } else { Ok(found) }
 }

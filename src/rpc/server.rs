@@ -20,8 +20,13 @@ pub struct RpcServer {
 
 impl RpcServer {
     /// Listens and serves with `handler`.
-    pub async fn start(address: &str, own: impl Into<LocalEndpoint>, handler: Arc<dyn RpcHandler>) -> Result<Self> {
-        let failed = |e: std::io::Error| Error::unavailable(format!("cannot listen on {address}: {e}"));
+    pub async fn start(
+        address: &str,
+        own: impl Into<LocalEndpoint>,
+        handler: Arc<dyn RpcHandler>,
+    ) -> Result<Self> {
+        let failed =
+            |e: std::io::Error| Error::unavailable(format!("cannot listen on {address}: {e}"));
         let own: LocalEndpoint = own.into();
         let listener = own.transport.network.listen(address).await.map_err(failed)?;
         let bound = listener.address().map_err(failed)?;
@@ -80,8 +85,14 @@ async fn accept_loop(
     }
 }
 
-async fn start(socket: Socket, own: &LocalEndpoint, handler: Arc<dyn RpcHandler>) -> Result<RpcConnection> {
-    let Some(tls) = &own.transport.tls else { return RpcConnection::start(socket, &own.hello, false, handler).await };
+async fn start(
+    socket: Socket,
+    own: &LocalEndpoint,
+    handler: Arc<dyn RpcHandler>,
+) -> Result<RpcConnection> {
+    let Some(tls) = &own.transport.tls else {
+        return RpcConnection::start(socket, &own.hello, false, handler).await;
+    };
     let secured = clock::timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)).await;
     let secured = secured.unwrap_or_else(|| Err(Error::unavailable("no TLS handshake in time")))?;
     RpcConnection::start(secured, &own.hello, false, handler).await

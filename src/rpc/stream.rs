@@ -76,14 +76,27 @@ impl SendHalf<'_> {
     /// Sends a message of at most [`MAX_MESSAGE_BYTES`]; waits for credit, at most `wait`.
     pub async fn send(&self, message: Bytes, wait: Duration) -> Result<()> {
         if message.len() > MAX_MESSAGE_BYTES {
-            return Err(Error::internal(format!("stream message of {} bytes is too large", message.len())));
+            return Err(Error::internal(format!(
+                "stream message of {} bytes is too large",
+                message.len()
+            )));
         }
         let work = async {
-            let permit = self.shared.credit.acquire_many(message.len() as u32).await.map_err(|_| connection_lost())?;
+            let permit = self
+                .shared
+                .credit
+                .acquire_many(message.len() as u32)
+                .await
+                .map_err(|_| connection_lost())?;
             permit.forget();
-            self.out.send(RpcFrame::new(FrameKind::Data, self.id, message)).await.map_err(|_| connection_lost())
+            self.out
+                .send(RpcFrame::new(FrameKind::Data, self.id, message))
+                .await
+                .map_err(|_| connection_lost())
         };
-        clock::timeout(wait, work).await.unwrap_or_else(|| Err(Error::unavailable("timed out sending to a stream")))
+        clock::timeout(wait, work)
+            .await
+            .unwrap_or_else(|| Err(Error::unavailable("timed out sending to a stream")))
     }
 }
 
@@ -152,7 +165,9 @@ impl RpcStream {
 
     /// The next message; `None` at the end of the stream. Waits at most `wait`.
     pub async fn receive(&mut self, wait: Duration) -> Result<Option<Bytes>> {
-        clock::timeout(wait, self.split().1.next()).await.unwrap_or_else(|| Err(Error::unavailable("timed out reading from a stream")))
+        clock::timeout(wait, self.split().1.next())
+            .await
+            .unwrap_or_else(|| Err(Error::unavailable("timed out reading from a stream")))
     }
 
     /// Closes the sending direction only.

@@ -37,7 +37,12 @@ impl RpcHandler for Echo {
         })
     }
 
-    fn stream<'a>(&'a self, method: u32, opening: Bytes, stream: &'a mut RpcStream) -> BoxFuture<'a, Result<()>> {
+    fn stream<'a>(
+        &'a self,
+        method: u32,
+        opening: Bytes,
+        stream: &'a mut RpcStream,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             if method != DOUBLE {
                 return Err(Error::internal("no such stream"));
@@ -66,7 +71,10 @@ async fn server() -> (RpcServer, RpcPeer) {
 async fn bare() -> (RpcConnection, Framed<DuplexStream, LengthDelimitedCodec>) {
     let (ours, theirs) = tokio::io::duplex(1 << 16);
     let (own, other) = (hello(1), hello(2));
-    let (connection, framed) = tokio::join!(RpcConnection::start(ours, &own, false, Arc::new(Echo)), exchange_hello(theirs, &other, WAIT));
+    let (connection, framed) = tokio::join!(
+        RpcConnection::start(ours, &own, false, Arc::new(Echo)),
+        exchange_hello(theirs, &other, WAIT)
+    );
     (connection.unwrap(), framed.unwrap().0)
 }
 
@@ -85,7 +93,10 @@ async fn calls_interleave_and_carry_errors() {
         assert_eq!(answer.unwrap(), vec![n as u8; 1000]);
     }
     let error = peer.call(REFUSE, Bytes::new(), WAIT).await.unwrap_err();
-    assert_eq!((error.kind(), error.message(), error.hint()), (ErrorKind::Corruption, "method 2", Some("do not")));
+    assert_eq!(
+        (error.kind(), error.message(), error.hint()),
+        (ErrorKind::Corruption, "method 2", Some("do not"))
+    );
 }
 
 #[tokio::test]
@@ -96,7 +107,10 @@ async fn a_peer_reconnects_after_the_server_was_away() {
     let old = peer.connection().await.unwrap();
     drop(server);
     ended(&old).await;
-    assert_eq!(peer.call(ECHO, Bytes::new(), WAIT).await.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        peer.call(ECHO, Bytes::new(), WAIT).await.unwrap_err().kind(),
+        ErrorKind::Unavailable
+    );
     let _server = RpcServer::start(&address, hello(1), Arc::new(Echo)).await.unwrap();
     peer.call(ECHO, Bytes::new(), WAIT).await.unwrap();
 }
@@ -151,7 +165,9 @@ async fn a_slow_reader_stops_its_sender_and_nobody_else() {
 #[tokio::test]
 async fn garbage_wrong_versions_and_foreign_clusters_are_refused() {
     let (server, peer) = server().await;
-    for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0, 0, 0, 3, 1, 2, 3], &[255; 64], &[0, 0, 0, 0]] {
+    for garbage in
+        [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0, 0, 0, 3, 1, 2, 3], &[255; 64], &[0, 0, 0, 0]]
+    {
         let mut socket = TcpStream::connect(server.address()).await.unwrap();
         socket.write_all(garbage).await.unwrap();
         let mut rest = Vec::new();
@@ -159,7 +175,8 @@ async fn garbage_wrong_versions_and_foreign_clusters_are_refused() {
         tokio::time::timeout(WAIT, socket.read_to_end(&mut rest)).await.unwrap().ok();
         assert!(rest.len() < 200, "{garbage:?}");
     }
-    let foreign = RpcPeer::new(server.address().to_string(), Hello::new("other", 3), Arc::new(Echo));
+    let foreign =
+        RpcPeer::new(server.address().to_string(), Hello::new("other", 3), Arc::new(Echo));
     let error = foreign.call(ECHO, Bytes::new(), WAIT).await.unwrap_err();
     assert!(error.message().contains("belongs to cluster"), "{error}");
     let (ours, theirs) = tokio::io::duplex(1 << 16);
@@ -184,7 +201,8 @@ async fn garbage_wrong_versions_and_foreign_clusters_are_refused() {
 #[tokio::test]
 async fn a_silent_peer_is_given_up() {
     let (ours, _theirs) = tokio::io::duplex(1 << 16);
-    let error = exchange_hello(ours, &hello(1), Duration::from_millis(50)).await.map(|_| ()).unwrap_err();
+    let error =
+        exchange_hello(ours, &hello(1), Duration::from_millis(50)).await.map(|_| ()).unwrap_err();
     assert!(error.message().contains("handshake with a node timed out"), "{error}");
 }
 
@@ -198,7 +216,10 @@ async fn frames_that_break_the_protocol_end_the_connection() {
     let cases: Vec<(&str, Vec<Bytes>)> = vec![
         ("cannot be decoded", vec![Bytes::from_static(b"\xff\xff\xff\xff")]),
         ("kind 42", vec![RpcFrame { kind: 42, ..data(1, 0) }.encode_to_vec().into()]),
-        ("wrong side", vec![RpcFrame::new(FrameKind::Call, 2, Bytes::new()).encode_to_vec().into()]),
+        (
+            "wrong side",
+            vec![RpcFrame::new(FrameKind::Call, 2, Bytes::new()).encode_to_vec().into()],
+        ),
         ("more credit", vec![open.encode_to_vec().into(), credit.encode_to_vec().into()]),
         ("stream number twice", vec![open.encode_to_vec().into(), open.encode_to_vec().into()]),
         (
@@ -212,7 +233,9 @@ async fn frames_that_break_the_protocol_end_the_connection() {
     for (expected, frames) in cases {
         let (connection, framed) = bare().await;
         let (mut sink, mut source) = framed.split();
-        eddyline_env::spawn::task("drain", async move { while source.next().await.is_some_and(|f| f.is_ok()) {} });
+        eddyline_env::spawn::task("drain", async move {
+            while source.next().await.is_some_and(|f| f.is_ok()) {}
+        });
         for frame in frames {
             if sink.send(frame).await.is_err() {
                 break;
@@ -236,7 +259,10 @@ async fn a_peer_that_takes_no_bytes_is_given_up() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_link_carries_a_large_frame() {
-    async fn throttle(mut from: impl tokio::io::AsyncRead + Unpin, mut to: impl tokio::io::AsyncWrite + Unpin) {
+    async fn throttle(
+        mut from: impl tokio::io::AsyncRead + Unpin,
+        mut to: impl tokio::io::AsyncWrite + Unpin,
+    ) {
         let mut buffer = vec![0; 1 << 14];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
             eddyline_env::clock::sleep(Duration::from_millis(100)).await;
@@ -247,10 +273,15 @@ async fn a_slow_link_carries_a_large_frame() {
     }
     let [(ours, near), (theirs, far)] = [(); 2].map(|()| tokio::io::duplex(1 << 14));
     let [near, far] = [near, far].map(tokio::io::split);
-    eddyline_env::spawn::task("link", futures::future::join(throttle(near.0, far.1), throttle(far.0, near.1)));
+    eddyline_env::spawn::task(
+        "link",
+        futures::future::join(throttle(near.0, far.1), throttle(far.0, near.1)),
+    );
     let (own, other) = (hello(1), hello(2));
-    let (caller, _callee) =
-        tokio::join!(RpcConnection::start(ours, &own, true, Arc::new(Echo)), RpcConnection::start(theirs, &other, false, Arc::new(Echo)));
+    let (caller, _callee) = tokio::join!(
+        RpcConnection::start(ours, &own, true, Arc::new(Echo)),
+        RpcConnection::start(theirs, &other, false, Arc::new(Echo))
+    );
     let payload = Bytes::from(vec![7; 1 << 20]);
     assert!(caller.unwrap().call(ECHO, payload.clone(), 6 * WAIT).await.unwrap() == payload);
 }

@@ -29,24 +29,40 @@ impl ClusterTls {
             .map_err(|e| pem::unusable(authority, &e))?;
         let server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .and_then(|b| b.with_client_cert_verifier(verifier).with_single_cert(own.clone(), private.clone_key()))
+            .and_then(|b| {
+                b.with_client_cert_verifier(verifier)
+                    .with_single_cert(own.clone(), private.clone_key())
+            })
             .map_err(|e| pem::unusable(certificate, &e))?;
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .and_then(|b| b.with_root_certificates(roots).with_client_auth_cert(own, private))
             .map_err(|e| pem::unusable(certificate, &e))?;
-        Ok(ClusterTls { acceptor: TlsAcceptor::from(Arc::new(server)), connector: TlsConnector::from(Arc::new(client)) })
+        Ok(ClusterTls {
+            acceptor: TlsAcceptor::from(Arc::new(server)),
+            connector: TlsConnector::from(Arc::new(client)),
+        })
     }
 
     /// The server side of the handshake.
     pub(crate) async fn accept(&self, socket: Socket) -> Result<server::TlsStream<Socket>> {
-        self.acceptor.accept(socket).await.map_err(|e| Error::unavailable(format!("TLS with a node failed: {e}")))
+        self.acceptor
+            .accept(socket)
+            .await
+            .map_err(|e| Error::unavailable(format!("TLS with a node failed: {e}")))
     }
 
     /// The client side of the handshake; `address` is `host:port`.
-    pub(crate) async fn connect(&self, address: &str, socket: Socket) -> Result<client::TlsStream<Socket>> {
-        let failed = |e: &dyn Display| Error::unavailable(format!("TLS with the node at {address} failed: {e}"));
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    pub(crate) async fn connect(
+        &self,
+        address: &str,
+        socket: Socket,
+    ) -> Result<client::TlsStream<Socket>> {
+        let failed = |e: &dyn Display| {
+            Error::unavailable(format!("TLS with the node at {address} failed: {e}"))
+        };
+        let host =
+            address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(|e| failed(&e))?;
         self.connector.connect(name, socket).await.map_err(|e| failed(&e))
     }

@@ -26,10 +26,14 @@ impl CancelReason {
     pub fn error(self) -> Error {
         match self {
             CancelReason::User => Error::cancelled("canceling statement due to user request"),
-            CancelReason::Timeout => Error::cancelled("canceling statement due to statement timeout"),
-            CancelReason::Shutdown => {
-                Error::new(ErrorKind::Cancelled, SqlState::ADMIN_SHUTDOWN, "terminating connection due to administrator command")
+            CancelReason::Timeout => {
+                Error::cancelled("canceling statement due to statement timeout")
             }
+            CancelReason::Shutdown => Error::new(
+                ErrorKind::Cancelled,
+                SqlState::ADMIN_SHUTDOWN,
+                "terminating connection due to administrator command",
+            ),
         }
     }
 }
@@ -95,7 +99,10 @@ impl CancelToken {
     }
 
     /// Runs a future until it is done or the handle is set; the future is then dropped.
-    pub fn race<T>(&self, work: impl Future<Output = Result<T>>) -> impl Future<Output = Result<T>> {
+    pub fn race<T>(
+        &self,
+        work: impl Future<Output = Result<T>>,
+    ) -> impl Future<Output = Result<T>> {
         // An `async fn` would hold the work twice, and so double the size of each caller's future.
         let mut work = Box::pin(work);
         async move {
@@ -103,7 +110,9 @@ impl CancelToken {
             std::future::poll_fn(|context| {
                 self.check()?;
                 match work.as_mut().poll(context) {
-                    Poll::Pending => cancelled.as_mut().poll(context).map(|reason| Err(reason.error())),
+                    Poll::Pending => {
+                        cancelled.as_mut().poll(context).map(|reason| Err(reason.error()))
+                    }
                     done @ Poll::Ready(_) => done,
                 }
             })

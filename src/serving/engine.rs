@@ -34,7 +34,12 @@ pub struct ServingConfig {
 
 impl Default for ServingConfig {
     fn default() -> Self {
-        ServingConfig { memory_bytes: 512 << 20, threads: 2, dml_bytes: 256 << 20, shared_segments: Default::default() }
+        ServingConfig {
+            memory_bytes: 512 << 20,
+            threads: 2,
+            dml_bytes: 256 << 20,
+            shared_segments: Default::default(),
+        }
     }
 }
 
@@ -57,23 +62,48 @@ struct ServingEngineInner {
 
 impl ServingEngine {
     /// A serving engine over a store.
-    pub fn new(store: Store, view: Arc<dyn ClusterView>, system: Arc<dyn SystemState>, config: ServingConfig) -> Result<Self> {
+    pub fn new(
+        store: Store,
+        view: Arc<dyn ClusterView>,
+        system: Arc<dyn SystemState>,
+        config: ServingConfig,
+    ) -> Result<Self> {
         let runtime = runtime(&config)?;
-        let options = eddyline_expr::registry::session_config().with_target_partitions(config.threads.max(1)).with_batch_size(8192);
+        let options = eddyline_expr::registry::session_config()
+            .with_target_partitions(config.threads.max(1))
+            .with_batch_size(8192);
         let base = eddyline_expr::registry::session_state().clone();
         // Streaming plans turn scalar subqueries into joins. Here they run first, so a second row is detected.
-        let options = options.set_bool("datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery", true);
+        let options = options
+            .set_bool("datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery", true);
         // The two plans may disagree on what can be NULL; nothing here depends on it.
-        let options = options.set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true);
+        let options =
+            options.set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true);
         // A repartition deadlocks while two of its spill files are open (apache/datafusion#24883). This closes a file after each batch.
         let options = options.set_usize("datafusion.execution.max_spill_file_size_bytes", 1);
-        let state = SessionStateBuilder::new_from_existing(base).with_config(options).with_runtime_env(runtime).build();
+        let state = SessionStateBuilder::new_from_existing(base)
+            .with_config(options)
+            .with_runtime_env(runtime)
+            .build();
         let system = SystemSchemas::new(store.clone(), view.clone(), system);
         let feeds = FeedRegistry::new(store.clone(), view.clone());
         let states = PlannerStates::new(state, config.memory_bytes / 16);
-        let replicas = Arc::new(VectorIndexCache::new(states.memory(), config.memory_bytes / 2, config.shared_segments.clone()));
+        let replicas = Arc::new(VectorIndexCache::new(
+            states.memory(),
+            config.memory_bytes / 2,
+            config.shared_segments.clone(),
+        ));
         Ok(ServingEngine {
-            inner: Arc::new(ServingEngineInner { store, view, states, locks: RowLocks::default(), feeds, replicas, config, system }),
+            inner: Arc::new(ServingEngineInner {
+                store,
+                view,
+                states,
+                locks: RowLocks::default(),
+                feeds,
+                replicas,
+                config,
+                system,
+            }),
         })
     }
 
@@ -83,7 +113,12 @@ impl ServingEngine {
     }
 
     /// Like `pin`, with a transaction's catalog.
-    pub fn pin_in(&self, view: &dyn ClusterView, relations: &[ObjectId], freshness: ReadFreshness) -> Result<ReadPoint> {
+    pub fn pin_in(
+        &self,
+        view: &dyn ClusterView,
+        relations: &[ObjectId],
+        freshness: ReadFreshness,
+    ) -> Result<ReadPoint> {
         ReadPoint::pin(view, &self.inner.store, relations, freshness)
     }
 
@@ -99,22 +134,38 @@ impl ServingEngine {
     }
 
     /// Computes the rows that a DML statement writes.
-    pub async fn compute_dml(&self, point: &ReadPoint, request: DmlExecution<'_>) -> Result<DmlRows> {
+    pub async fn compute_dml(
+        &self,
+        point: &ReadPoint,
+        request: DmlExecution<'_>,
+    ) -> Result<DmlRows> {
         crate::write::rows::compute(point, &request, self.new_rows(point, &request).await?).await
     }
 
     /// The rows of a statement's query, as their columns store them.
-    pub async fn new_rows(&self, point: &ReadPoint, request: &DmlExecution<'_>) -> Result<RecordBatch> {
+    pub async fn new_rows(
+        &self,
+        point: &ReadPoint,
+        request: &DmlExecution<'_>,
+    ) -> Result<RecordBatch> {
         Ok(self.statement_rows(point, request, None).await?.rows)
     }
 
     /// The same in parts of some size; `None`: in one part.
-    pub async fn statement_rows(&self, point: &ReadPoint, request: &DmlExecution<'_>, part_bytes: Option<usize>) -> Result<StatementRows> {
+    pub async fn statement_rows(
+        &self,
+        point: &ReadPoint,
+        request: &DmlExecution<'_>,
+        part_bytes: Option<usize>,
+    ) -> Result<StatementRows> {
         let limit = self.inner.config.dml_bytes;
         let rows = StatementRows::start(self, point, request, part_bytes.unwrap_or(limit)).await?;
         if part_bytes.is_none() && rows.has_more() {
-            return Err(Error::user(eddyline_types::SqlState::OUT_OF_MEMORY, format!("statement changes more than {limit} bytes of rows"))
-                .with_hint("Split it into statements that change fewer rows each."));
+            return Err(Error::user(
+                eddyline_types::SqlState::OUT_OF_MEMORY,
+                format!("statement changes more than {limit} bytes of rows"),
+            )
+            .with_hint("Split it into statements that change fewer rows each."));
         }
         Ok(rows)
     }

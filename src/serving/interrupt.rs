@@ -17,7 +17,9 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::joins::utils::JoinFilter;
-use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec};
+use datafusion::physical_plan::joins::{
+    CrossJoinExec, HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec,
+};
 use eddyline_expr::compiled::into_column;
 use eddyline_expr::memory;
 use eddyline_expr::walk::WalkTree;
@@ -26,7 +28,10 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 /// Adds yield points and cancellation checks to a plan.
-pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &CancelToken) -> Result<Arc<dyn ExecutionPlan>> {
+pub fn interruptible(
+    plan: Arc<dyn ExecutionPlan>,
+    cancel: &CancelToken,
+) -> Result<Arc<dyn ExecutionPlan>> {
     let watched = |filter: &JoinFilter| {
         let expr = CancellableExpr::new(filter.expression().clone(), cancel);
         JoinFilter::new(Arc::new(expr), filter.column_indices().to_vec(), filter.schema().clone())
@@ -34,14 +39,16 @@ pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &CancelToken) -> Resu
     let done = plan.map_up(|node| {
         if let Some(filter) = node.downcast_ref::<FilterExec>() {
             let predicate = Arc::new(CancellableExpr::new(filter.predicate().clone(), cancel));
-            return Ok(Transformed::yes(
-                Arc::new(FilterExecBuilder::from(filter).with_predicate(predicate).build()?) as Arc<dyn ExecutionPlan>
-            ));
+            return Ok(Transformed::yes(Arc::new(
+                FilterExecBuilder::from(filter).with_predicate(predicate).build()?,
+            ) as Arc<dyn ExecutionPlan>));
         }
         let node = if let Some(join) = node.downcast_ref::<NestedLoopJoinExec>()
             && let Some(filter) = join.filter()
         {
-            Arc::new(NestedLoopJoinExecBuilder::from(join).with_filter(Some(watched(filter))).build()?) as Arc<dyn ExecutionPlan>
+            Arc::new(
+                NestedLoopJoinExecBuilder::from(join).with_filter(Some(watched(filter))).build()?,
+            ) as Arc<dyn ExecutionPlan>
         } else if let Some(join) = node.downcast_ref::<HashJoinExec>()
             && let Some(filter) = join.filter()
         {
@@ -49,8 +56,13 @@ pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &CancelToken) -> Resu
         } else if let Some(HybridHashJoinExec { join, .. }) = node.downcast_ref() {
             // Semi, anti and mark joins emit no pairs, so only a condition lets them stop.
             let is_silent = join.join_type != JoinType::Inner && !join.join_type.is_outer();
-            let always = is_silent.then(|| JoinFilter::new(lit(true), Vec::new(), Arc::new(Schema::empty())));
-            HybridHashJoinExec::plan(join.builder().with_filter(join.filter().or(always.as_ref()).map(watched)).build()?)
+            let always = is_silent
+                .then(|| JoinFilter::new(lit(true), Vec::new(), Arc::new(Schema::empty())));
+            HybridHashJoinExec::plan(
+                join.builder()
+                    .with_filter(join.filter().or(always.as_ref()).map(watched))
+                    .build()?,
+            )
         } else if node.is::<CrossJoinExec>()
             || node.is::<NestedLoopJoinExec>()
             || node.is::<HashJoinExec>()
@@ -75,7 +87,11 @@ struct CancellableExpr {
 
 impl CancellableExpr {
     fn new(inner: Arc<dyn PhysicalExpr>, cancel: &CancelToken) -> Self {
-        CancellableExpr { has_side_effects: memory::has_side_effects(inner.as_ref()), inner, cancel: cancel.clone() }
+        CancellableExpr {
+            has_side_effects: memory::has_side_effects(inner.as_ref()),
+            inner,
+            cancel: cancel.clone(),
+        }
     }
 }
 
@@ -105,7 +121,9 @@ impl PhysicalExpr for CancellableExpr {
             self.cancel.check()?;
             into_column(self.inner.evaluate(part).map_err(from_datafusion)?, part.num_rows())
         };
-        memory::evaluate_in_parts(batch, self.has_side_effects, evaluate).map(ColumnarValue::Array).map_err(into_datafusion)
+        memory::evaluate_in_parts(batch, self.has_side_effects, evaluate)
+            .map(ColumnarValue::Array)
+            .map_err(into_datafusion)
     }
 
     fn return_field(&self, schema: &Schema) -> Result<FieldRef> {
@@ -116,7 +134,10 @@ impl PhysicalExpr for CancellableExpr {
         vec![&self.inner]
     }
 
-    fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
+    fn with_new_children(
+        self: Arc<Self>,
+        mut children: Vec<Arc<dyn PhysicalExpr>>,
+    ) -> Result<Arc<dyn PhysicalExpr>> {
         let inner = children.pop().unwrap_or_else(|| self.inner.clone());
         Ok(Arc::new(CancellableExpr::new(inner, &self.cancel)))
     }

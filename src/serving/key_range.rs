@@ -34,7 +34,8 @@ struct KeyColumnBound {
 
 /// Length of the key prefix that the predicate fixes.
 pub fn fixed(desc: &TableDesc, filters: &[Expr]) -> usize {
-    let mut constraints: Vec<KeyColumnConstraint> = vec![KeyColumnConstraint::default(); desc.key.len()];
+    let mut constraints: Vec<KeyColumnConstraint> =
+        vec![KeyColumnConstraint::default(); desc.key.len()];
     filters.iter().for_each(|filter| collect(desc, filter, &mut constraints));
     constraints.iter().take_while(|c| c.values.is_some()).count()
 }
@@ -52,8 +53,13 @@ pub(crate) fn is_bounded(desc: &TableDesc, filters: &[Expr]) -> bool {
 
 /// The key ranges that hold all rows of `vnodes` that satisfy `filters`, in key order; an empty list: no row can satisfy them.
 /// Filters refer to columns by name.
-pub fn ranges(desc: &TableDesc, filters: &[Expr], vnodes: std::ops::Range<VNode>) -> Result<Vec<TableKeyRange>> {
-    let mut constraints: Vec<KeyColumnConstraint> = vec![KeyColumnConstraint::default(); desc.key.len()];
+pub fn ranges(
+    desc: &TableDesc,
+    filters: &[Expr],
+    vnodes: std::ops::Range<VNode>,
+) -> Result<Vec<TableKeyRange>> {
+    let mut constraints: Vec<KeyColumnConstraint> =
+        vec![KeyColumnConstraint::default(); desc.key.len()];
     for filter in filters {
         collect(desc, filter, &mut constraints);
     }
@@ -64,7 +70,9 @@ pub fn ranges(desc: &TableDesc, filters: &[Expr], vnodes: std::ops::Range<VNode>
     let width = points.first().map_or(0, Vec::len);
     // The column after the fixed prefix may have bounds. They match the byte order only if it is ascending.
     let next = constraints.get(width).filter(|_| !desc.key[width].descending);
-    let bounds = next.map(|c| (c.lower.clone(), c.upper.clone())).filter(|(l, u)| l.is_some() || u.is_some());
+    let bounds = next
+        .map(|c| (c.lower.clone(), c.upper.clone()))
+        .filter(|(l, u)| l.is_some() || u.is_some());
     if width == 0 && bounds.is_none() {
         return Ok(vec![vnode_range(vnodes)]);
     }
@@ -77,7 +85,10 @@ pub fn ranges(desc: &TableDesc, filters: &[Expr], vnodes: std::ops::Range<VNode>
             None => vnodes.clone(),
         };
         // If the vnode is unknown, all must be searched. That pays only for selective ranges.
-        if owners.len() > 1 && width == 0 && !bounds.as_ref().is_some_and(|(l, u)| l.is_some() && u.is_some()) {
+        if owners.len() > 1
+            && width == 0
+            && !bounds.as_ref().is_some_and(|(l, u)| l.is_some() && u.is_some())
+        {
             return Ok(vec![vnode_range(vnodes)]);
         }
         ranges.extend(owners.map(|vnode| in_vnode(vnode, &low, &high)));
@@ -89,13 +100,19 @@ pub fn ranges(desc: &TableDesc, filters: &[Expr], vnodes: std::ops::Range<VNode>
 
 /// All keys of a range of vnodes.
 pub fn vnode_range(vnodes: std::ops::Range<VNode>) -> TableKeyRange {
-    let end = if vnodes.end as usize >= VNODE_COUNT { Bound::Unbounded } else { Bound::Excluded(vnodes.end.to_be_bytes().to_vec()) };
+    let end = if vnodes.end as usize >= VNODE_COUNT {
+        Bound::Unbounded
+    } else {
+        Bound::Excluded(vnodes.end.to_be_bytes().to_vec())
+    };
     (Bound::Included(vnodes.start.to_be_bytes().to_vec()), end)
 }
 
 /// The keys that start with the given values of the first key columns, which must cover the distribution.
 pub fn prefix_range(desc: &TableDesc, values: &[ScalarValue]) -> Result<TableKeyRange> {
-    let owner = owner(desc, values)?.ok_or_else(|| eddyline_types::Error::internal("a key prefix must cover the distribution"))?;
+    let owner = owner(desc, values)?.ok_or_else(|| {
+        eddyline_types::Error::internal("a key prefix must cover the distribution")
+    })?;
     let (low, high) = key_bounds(desc, values, None)?;
     Ok(in_vnode(owner, &low, &high))
 }
@@ -131,7 +148,9 @@ fn key_bounds(
     let mut low = prefix.clone();
     let mut high = successor(prefix);
     if let Some((lower, upper)) = bounds {
-        let with = |edge: &KeyColumnBound| encode(desc, &[point, std::slice::from_ref(&edge.value)].concat());
+        let with = |edge: &KeyColumnBound| {
+            encode(desc, &[point, std::slice::from_ref(&edge.value)].concat())
+        };
         if let Some(edge) = lower {
             let key = with(edge)?;
             low = if edge.inclusive { key } else { successor(key).unwrap_or_default() };
@@ -183,7 +202,12 @@ fn points(constraints: &[KeyColumnConstraint]) -> Vec<Vec<ScalarValue>> {
         if points.len() * values.len() > MAX_POINTS {
             break;
         }
-        points = points.iter().flat_map(|p| values.iter().map(move |v| [p.as_slice(), std::slice::from_ref(v)].concat())).collect();
+        points = points
+            .iter()
+            .flat_map(|p| {
+                values.iter().map(move |v| [p.as_slice(), std::slice::from_ref(v)].concat())
+            })
+            .collect();
     }
     points
 }
@@ -216,17 +240,28 @@ fn collect(desc: &TableDesc, filter: &Expr, constraints: &mut [KeyColumnConstrai
         }
         Expr::InList(list) if !list.negated => {
             let Some(position) = key_position(desc, &list.expr) else { return };
-            let Some(values) = list.list.iter().map(literal).collect::<Option<Vec<_>>>() else { return };
+            let Some(values) = list.list.iter().map(literal).collect::<Option<Vec<_>>>() else {
+                return;
+            };
             let data_type = column_type(desc, position);
             // A NULL in the list matches nothing; a value that the column cannot have makes the list useless here.
-            let values = values.into_iter().filter(|v| !v.is_null()).map(|v| exact(v, data_type)).collect::<Option<Vec<_>>>();
+            let values = values
+                .into_iter()
+                .filter(|v| !v.is_null())
+                .map(|v| exact(v, data_type))
+                .collect::<Option<Vec<_>>>();
             if let Some(values) = values {
                 constraints[position].set(values);
             }
         }
         Expr::Column(_) => {
             if let Some(position) = key_position(desc, filter) {
-                narrow(&mut constraints[position], &DataType::Boolean, Operator::Eq, &ScalarValue::Boolean(Some(true)));
+                narrow(
+                    &mut constraints[position],
+                    &DataType::Boolean,
+                    Operator::Eq,
+                    &ScalarValue::Boolean(Some(true)),
+                );
             }
         }
         _ => {}
@@ -244,9 +279,17 @@ impl KeyColumnConstraint {
     }
 }
 
-fn narrow(constraint: &mut KeyColumnConstraint, data_type: &DataType, op: Operator, value: &ScalarValue) {
+fn narrow(
+    constraint: &mut KeyColumnConstraint,
+    data_type: &DataType,
+    op: Operator,
+    value: &ScalarValue,
+) {
     if value.is_null() {
-        constraint.empty |= matches!(op, Operator::Eq | Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq);
+        constraint.empty |= matches!(
+            op,
+            Operator::Eq | Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq
+        );
         return;
     }
     let Some(value) = exact(value, data_type) else { return };
@@ -254,13 +297,21 @@ fn narrow(constraint: &mut KeyColumnConstraint, data_type: &DataType, op: Operat
         Operator::Eq | Operator::IsNotDistinctFrom => constraint.set(vec![value]),
         Operator::Gt | Operator::GtEq => {
             let edge = KeyColumnBound { inclusive: op == Operator::GtEq, value };
-            if constraint.lower.as_ref().is_none_or(|old| old.value.partial_cmp(&edge.value).is_some_and(|o| o.is_lt())) {
+            if constraint
+                .lower
+                .as_ref()
+                .is_none_or(|old| old.value.partial_cmp(&edge.value).is_some_and(|o| o.is_lt()))
+            {
                 constraint.lower = Some(edge);
             }
         }
         Operator::Lt | Operator::LtEq => {
             let edge = KeyColumnBound { inclusive: op == Operator::LtEq, value };
-            if constraint.upper.as_ref().is_none_or(|old| old.value.partial_cmp(&edge.value).is_some_and(|o| o.is_gt())) {
+            if constraint
+                .upper
+                .as_ref()
+                .is_none_or(|old| old.value.partial_cmp(&edge.value).is_some_and(|o| o.is_gt()))
+            {
                 constraint.upper = Some(edge);
             }
         }
@@ -292,9 +343,13 @@ fn column_type(desc: &TableDesc, position: usize) -> &DataType {
 /// Position in the key of the column that the expression is.
 fn key_position(desc: &TableDesc, expr: &Expr) -> Option<usize> {
     match expr {
-        Expr::Column(column) => desc.key.iter().position(|k| desc.schema.field(k.column).name() == column.name()),
+        Expr::Column(column) => {
+            desc.key.iter().position(|k| desc.schema.field(k.column).name() == column.name())
+        }
         Expr::Alias(alias) => key_position(desc, &alias.expr),
-        Expr::ScalarFunction(call) if call.name() == CANONICAL => key_position(desc, &call.args[0]).filter(|at| desc.key[*at].is_canonical),
+        Expr::ScalarFunction(call) if call.name() == CANONICAL => {
+            key_position(desc, &call.args[0]).filter(|at| desc.key[*at].is_canonical)
+        }
         // A widening cast of the column compares like the column with a value that fits into its type.
         Expr::Cast(cast) => {
             let position = key_position(desc, &cast.expr)?;
@@ -306,7 +361,10 @@ fn key_position(desc: &TableDesc, expr: &Expr) -> Option<usize> {
 
 /// Whether all values of `from` keep their value and order in `to`.
 fn widens(from: &DataType, to: &DataType) -> bool {
-    from == to || (from.is_signed_integer() && to.is_signed_integer() && from.primitive_width() <= to.primitive_width())
+    from == to
+        || (from.is_signed_integer()
+            && to.is_signed_integer()
+            && from.primitive_width() <= to.primitive_width())
 }
 
 #[cfg(test)]
@@ -350,13 +408,17 @@ mod tests {
     }
 
     fn key(desc: &TableDesc, a: i64, b: i32) -> Vec<u8> {
-        whole_key(desc, &[ScalarValue::Int64(Some(a)), ScalarValue::Int32(Some(b))]).expect("a key").value(0).to_vec()
+        whole_key(desc, &[ScalarValue::Int64(Some(a)), ScalarValue::Int32(Some(b))])
+            .expect("a key")
+            .value(0)
+            .to_vec()
     }
 
     #[test]
     fn a_whole_key_is_one_range_in_one_vnode() {
         let desc = desc(1);
-        let ranges = ranges(&desc, &[col("a").eq(lit(7i64)).and(col("b").eq(lit(3i32)))], 0..256).expect("ranges");
+        let ranges = ranges(&desc, &[col("a").eq(lit(7i64)).and(col("b").eq(lit(3i32)))], 0..256)
+            .expect("ranges");
         assert_eq!(ranges.len(), 1);
         assert!(contains(&ranges, &key(&desc, 7, 3)));
         assert!(!contains(&ranges, &key(&desc, 7, 4)));
@@ -366,9 +428,11 @@ mod tests {
     #[test]
     fn contradictions_read_nothing() {
         let desc = desc(1);
-        let none = ranges(&desc, &[col("a").eq(lit(7i64)), col("a").eq(lit(8i64))], 0..256).expect("ranges");
+        let none = ranges(&desc, &[col("a").eq(lit(7i64)), col("a").eq(lit(8i64))], 0..256)
+            .expect("ranges");
         assert!(none.is_empty());
-        let null = ranges(&desc, &[col("a").eq(lit(ScalarValue::Int64(None)))], 0..256).expect("ranges");
+        let null =
+            ranges(&desc, &[col("a").eq(lit(ScalarValue::Int64(None)))], 0..256).expect("ranges");
         assert!(null.is_empty());
     }
 
@@ -383,8 +447,9 @@ mod tests {
             Operator::Gt => x > y,
             _ => x >= y,
         };
-        let compare =
-            |column: &str, op: Operator, value: Expr| Expr::BinaryExpr(BinaryExpr::new(Box::new(col(column)), op, Box::new(value)));
+        let compare = |column: &str, op: Operator, value: Expr| {
+            Expr::BinaryExpr(BinaryExpr::new(Box::new(col(column)), op, Box::new(value)))
+        };
         for distribution in 0..=2 {
             let desc = desc(distribution);
             for (op_a, op_b) in ops.iter().flat_map(|a| ops.iter().map(move |b| (*a, *b))) {
@@ -393,7 +458,10 @@ mod tests {
                     let all = ranges(&desc, &filters, 0..256).expect("ranges");
                     for (a, b) in (-4..5i64).flat_map(|a| (-4..5i32).map(move |b| (a, b))) {
                         if holds(op_a, a, x) && holds(op_b, b as i64, y as i64) {
-                            assert!(contains(&all, &key(&desc, a, b)), "{op_a} {op_b} {x} {y}: row {a} {b} at distribution {distribution}");
+                            assert!(
+                                contains(&all, &key(&desc, a, b)),
+                                "{op_a} {op_b} {x} {y}: row {a} {b} at distribution {distribution}"
+                            );
                         }
                     }
                 }
@@ -406,7 +474,10 @@ mod tests {
         let desc = desc(1);
         let filter = [col("a").in_list((0..20).map(|i| lit(i as i64)).collect(), false)];
         let whole = ranges(&desc, &filter, 0..256).expect("ranges");
-        let parts: usize = [0..100, 100..200, 200..256].into_iter().map(|v| ranges(&desc, &filter, v).expect("ranges").len()).sum();
+        let parts: usize = [0..100, 100..200, 200..256]
+            .into_iter()
+            .map(|v| ranges(&desc, &filter, v).expect("ranges").len())
+            .sum();
         assert_eq!((whole.len(), parts), (20, 20));
     }
 
@@ -414,7 +485,8 @@ mod tests {
     fn a_value_outside_the_columns_type_is_not_used() {
         let desc = desc(0);
         let cast = datafusion::logical_expr::cast(col("b"), DataType::Int64);
-        let all = ranges(&desc, &[col("a").eq(lit(1i64)), cast.eq(lit(5_000_000_000i64))], 0..256).expect("ranges");
+        let all = ranges(&desc, &[col("a").eq(lit(1i64)), cast.eq(lit(5_000_000_000i64))], 0..256)
+            .expect("ranges");
         assert!(contains(&all, &key(&desc, 1, 9)));
     }
 }

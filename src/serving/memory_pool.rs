@@ -1,7 +1,9 @@
 //! The memory pool that all queries share.
 
 use datafusion::common::Result;
-use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
+use datafusion::execution::memory_pool::{
+    FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation,
+};
 
 /// A fair pool that the final merge of a sort may overdraw by half.
 ///
@@ -15,7 +17,10 @@ pub(crate) struct QueryMemoryPool {
 
 impl QueryMemoryPool {
     pub(crate) fn new(bytes: usize) -> Self {
-        QueryMemoryPool { fair: FairSpillPool::new(bytes), ceiling: bytes.saturating_add(bytes / 2) }
+        QueryMemoryPool {
+            fair: FairSpillPool::new(bytes),
+            ceiling: bytes.saturating_add(bytes / 2),
+        }
     }
 }
 
@@ -47,7 +52,9 @@ impl MemoryPool for QueryMemoryPool {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
-        if reservation.consumer().name().starts_with("SortPreservingMergeExec") && self.reserved() + additional <= self.ceiling {
+        if reservation.consumer().name().starts_with("SortPreservingMergeExec")
+            && self.reserved() + additional <= self.ceiling
+        {
             self.grow(reservation, additional);
             return Ok(());
         }
@@ -71,7 +78,8 @@ mod tests {
     #[test]
     fn only_the_final_merge_overdraws_a_full_pool() {
         let pool: Arc<dyn MemoryPool> = Arc::new(QueryMemoryPool::new(100));
-        let [runs, last] = ["ExternalSorterMerge[0]", "SortPreservingMergeExec[0]"].map(|name| MemoryConsumer::new(name).register(&pool));
+        let [runs, last] = ["ExternalSorterMerge[0]", "SortPreservingMergeExec[0]"]
+            .map(|name| MemoryConsumer::new(name).register(&pool));
         runs.try_grow(100).unwrap();
         assert!(runs.try_grow(1).is_err());
         last.try_grow(50).unwrap();

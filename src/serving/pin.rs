@@ -75,14 +75,21 @@ pub struct ReadPoint {
 
 impl ReadPoint {
     /// Pins a point that is consistent for the given relations. Others are readable without that guarantee, which suffices for system tables.
-    pub fn pin(view: &dyn ClusterView, store: &Store, relations: &[ObjectId], freshness: ReadFreshness) -> Result<Self> {
+    pub fn pin(
+        view: &dyn ClusterView,
+        store: &Store,
+        relations: &[ObjectId],
+        freshness: ReadFreshness,
+    ) -> Result<Self> {
         for _ in 0..ATTEMPTS {
             let before = view.frontiers();
             let snapshot = store.snapshot();
             let catalog = view.catalog();
             let after = view.frontiers();
             let same = Arc::ptr_eq(&before, &after)
-                || relations.iter().all(|r| before.jobs.get(&JobId::from(*r)) == after.jobs.get(&JobId::from(*r)));
+                || relations
+                    .iter()
+                    .all(|r| before.jobs.get(&JobId::from(*r)) == after.jobs.get(&JobId::from(*r)));
             if same {
                 return Ok(ReadPoint {
                     catalog,
@@ -97,7 +104,8 @@ impl ReadPoint {
                 });
             }
         }
-        Err(Error::unavailable("frontiers move too fast to be pinned").with_hint("Run the statement again."))
+        Err(Error::unavailable("frontiers move too fast to be pinned")
+            .with_hint("Run the statement again."))
     }
 
     /// Overlays a transaction's uncommitted changes.
@@ -112,7 +120,10 @@ impl ReadPoint {
 
     /// The point as a transaction's snapshot: without the relations that were not complete yet.
     pub fn frozen(self) -> Self {
-        let is_complete = |job: &JobId| self.catalog.is_visible((*job).into()) && !self.catalog.staged.contains_key(&(*job).into());
+        let is_complete = |job: &JobId| {
+            self.catalog.is_visible((*job).into())
+                && !self.catalog.staged.contains_key(&(*job).into())
+        };
         let mut frontiers = Frontiers::clone(&self.frontiers);
         frontiers.jobs.retain(|job, _| is_complete(job) && self.catalog.jobs.contains_key(job));
         ReadPoint { frontiers: Arc::new(frontiers), ..self }
@@ -121,18 +132,29 @@ impl ReadPoint {
     /// This snapshot with the catalog of a later point, which also gives the rows of relations that the transaction has `created`.
     pub fn continued(&self, now: ReadPoint, created: Vec<ObjectId>) -> Self {
         let catalog = now.catalog.clone();
-        ReadPoint { catalog, newer: (!created.is_empty()).then(|| Arc::new((created, now))), ..self.clone() }
+        ReadPoint {
+            catalog,
+            newer: (!created.is_empty()).then(|| Arc::new((created, now))),
+            ..self.clone()
+        }
     }
 
     /// Hides rows that others have locked from scans with SKIP LOCKED.
     pub fn skip(&mut self, table: ObjectId, rows: &arrow::array::RecordBatch) -> Result<()> {
         let (relation, desc) = self.relation(table)?;
-        self.unlocked.get_or_insert_with(|| self.changes.clone()).add(&relation, &desc, &crate::write::rows::from_delete(rows)?)
+        self.unlocked.get_or_insert_with(|| self.changes.clone()).add(
+            &relation,
+            &desc,
+            &crate::write::rows::from_delete(rows)?,
+        )
     }
 
     /// The point as a scan with SKIP LOCKED reads it.
     pub(crate) fn skipping_locked(&self) -> Self {
-        ReadPoint { changes: self.unlocked.clone().unwrap_or_else(|| self.changes.clone()), ..self.clone() }
+        ReadPoint {
+            changes: self.unlocked.clone().unwrap_or_else(|| self.changes.clone()),
+            ..self.clone()
+        }
     }
 
     /// The same point, recording what is read.
@@ -146,7 +168,10 @@ impl ReadPoint {
 
     /// The point that has a relation's rows.
     pub(crate) fn holding(&self, relation: ObjectId) -> &ReadPoint {
-        self.newer.as_deref().filter(|(created, _)| created.contains(&relation)).map_or(self, |(_, newer)| newer)
+        self.newer
+            .as_deref()
+            .filter(|(created, _)| created.contains(&relation))
+            .map_or(self, |(_, newer)| newer)
     }
 
     /// The uncommitted changes that overlay the snapshot.
@@ -177,12 +202,25 @@ impl ReadPoint {
     /// The epoch at which a relation is read.
     pub fn epoch(&self, relation: ObjectId) -> Result<Epoch> {
         let Some(frontier) = self.frontier(relation) else {
-            let name = self.catalog.relations.get(&relation).map_or_else(|| relation.to_string(), |r| r.name.clone());
-            return Err(Error::unavailable(format!("\"{name}\" is starting")).with_hint("Run the statement again in a moment."));
+            let name = self
+                .catalog
+                .relations
+                .get(&relation)
+                .map_or_else(|| relation.to_string(), |r| r.name.clone());
+            return Err(Error::unavailable(format!("\"{name}\" is starting"))
+                .with_hint("Run the statement again in a moment."));
         };
-        if let Some(source) = self.catalog.incomplete_source(relation).and_then(|source| self.catalog.relations.get(&source)) {
-            let message = format!("source \"{}\" is applying a transaction that is larger than memory", source.name);
-            return Err(Error::new(eddyline_types::ErrorKind::Unavailable, INCOMPLETE, message).with_hint("Retry when it is complete."));
+        if let Some(source) = self
+            .catalog
+            .incomplete_source(relation)
+            .and_then(|source| self.catalog.relations.get(&source))
+        {
+            let message = format!(
+                "source \"{}\" is applying a transaction that is larger than memory",
+                source.name
+            );
+            return Err(Error::new(eddyline_types::ErrorKind::Unavailable, INCOMPLETE, message)
+                .with_hint("Retry when it is complete."));
         }
         // The snapshot keeps only the newest row of what is committed in it, so nothing below that can be read.
         let committed = self.committed(relation);
@@ -194,18 +232,28 @@ impl ReadPoint {
 
     /// A relation's durable epoch. The frontier may lag it briefly.
     pub fn committed(&self, relation: ObjectId) -> Epoch {
-        self.catalog.relations.get(&relation).and_then(|r| r.table).map_or(Epoch::ZERO, |t| self.holding(relation).snapshot.committed(t))
+        self.catalog
+            .relations
+            .get(&relation)
+            .and_then(|r| r.table)
+            .map_or(Epoch::ZERO, |t| self.holding(relation).snapshot.committed(t))
     }
 
     /// The usable indexes of a relation: those that are up to date, and none if the transaction has changed it.
     pub fn indexes(&self, of: ObjectId) -> impl Iterator<Item = ObjectId> {
-        let readable = self.catalog.all_indexes(of).filter(|(_, index)| index.is_covering() || index.details.method == IndexMethod::Gin);
-        readable.map(|(index, _)| index.id).filter(move |index| self.changes.of(of).is_none() && self.is_index_current(*index, of))
+        let readable = self
+            .catalog
+            .all_indexes(of)
+            .filter(|(_, index)| index.is_covering() || index.details.method == IndexMethod::Gin);
+        readable
+            .map(|(index, _)| index.id)
+            .filter(move |index| self.changes.of(of).is_none() && self.is_index_current(*index, of))
     }
 
     /// Whether an index has the stored rows of its table.
     pub(crate) fn is_index_current(&self, index: ObjectId, table: ObjectId) -> bool {
-        self.epoch(index).is_ok_and(|epoch| self.epoch(table).is_ok_and(|of_table| of_table <= epoch))
+        self.epoch(index)
+            .is_ok_and(|epoch| self.epoch(table).is_ok_and(|of_table| of_table <= epoch))
     }
 
     /// A relation that has rows to read, with the description of its table.
@@ -220,12 +268,18 @@ impl ReadPoint {
         let table = relation.table.ok_or_else(|| {
             Error::user(
                 eddyline_types::SqlState::WRONG_OBJECT_TYPE,
-                format!("{} \"{}\" keeps no rows that could be read", relation.kind.name(), relation.name),
+                format!(
+                    "{} \"{}\" keeps no rows that could be read",
+                    relation.kind.name(),
+                    relation.name
+                ),
             )
             .with_hint("Create a materialized view over it and query that.")
         })?;
         let desc = self.catalog.rows_table(relation);
-        let desc = desc.ok_or_else(|| Error::internal(format!("table {table} of \"{}\" is not in the catalog", relation.name)))?;
+        let desc = desc.ok_or_else(|| {
+            Error::internal(format!("table {table} of \"{}\" is not in the catalog", relation.name))
+        })?;
         Ok((relation.clone(), desc.clone()))
     }
 }

@@ -21,7 +21,8 @@ impl QueryProfile {
         let mut open: Vec<_> = self.0.lock().iter().map(|plan| (plan.clone(), 0)).collect();
         while let Some((node, mut depth)) = open.pop() {
             if !is_transparent(node.as_ref()) {
-                let shown = DisplayableExecutionPlan::with_metrics(node.as_ref()).one_line().to_string();
+                let shown =
+                    DisplayableExecutionPlan::with_metrics(node.as_ref()).one_line().to_string();
                 lines.extend(shown.lines().map(|line| format!("{}{line}", "  ".repeat(depth))));
                 depth += 1;
             }

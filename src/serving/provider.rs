@@ -24,8 +24,9 @@ pub struct RelationTable {
 impl RelationTable {
     /// A table over a reader, and those of its indexes.
     pub fn new(reader: RelationReader, indexes: Vec<RelationReader>) -> Self {
-        let (indexes, term_indexes) =
-            indexes.into_iter().partition(|index| index.relation().index.as_ref().is_none_or(|of| of.is_covering()));
+        let (indexes, term_indexes) = indexes
+            .into_iter()
+            .partition(|index| index.relation().index.as_ref().is_none_or(|of| of.is_covering()));
         RelationTable { reader, indexes, term_indexes }
     }
 
@@ -43,12 +44,24 @@ impl RelationTable {
         // An index is rebuilt when the transaction that alters its table commits.
         let has_columns = |index: &&RelationReader| {
             let (own, all) = (index.schema().fields(), self.reader.schema().fields());
-            index.desc().key_columns().iter().chain(columns).all(|column| own.get(*column) == all.get(*column))
+            index
+                .desc()
+                .key_columns()
+                .iter()
+                .chain(columns)
+                .all(|column| own.get(*column) == all.get(*column))
         };
-        let rank = |reader: &RelationReader| (key_range::fixed(reader.desc(), filters), key_range::is_bounded(reader.desc(), filters));
+        let rank = |reader: &RelationReader| {
+            (
+                key_range::fixed(reader.desc(), filters),
+                key_range::is_bounded(reader.desc(), filters),
+            )
+        };
         let mut best = &self.reader;
         for index in self.indexes.iter().filter(has_columns) {
-            if rank(index) > rank(best) && (rank(index).0 >= index.desc().distribution || rank(best).0 == 0) {
+            if rank(index) > rank(best)
+                && (rank(index).0 >= index.desc().distribution || rank(best).0 == 0)
+            {
                 best = index;
             }
         }
@@ -67,7 +80,10 @@ impl TableProvider for RelationTable {
     }
 
     /// Filters narrow the key ranges and are still evaluated above the scan.
-    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> DfResult<Vec<TableProviderFilterPushDown>> {
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> DfResult<Vec<TableProviderFilterPushDown>> {
         Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
     }
 
@@ -78,7 +94,15 @@ impl TableProvider for RelationTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> DfResult<Arc<dyn ExecutionPlan>> {
-        let columns = projection.cloned().unwrap_or_else(|| (0..self.reader.schema().fields().len()).collect());
-        RelationScanExec::plan(self.clone(), columns, filters.to_vec(), limit, state.config().target_partitions())
+        let columns = projection
+            .cloned()
+            .unwrap_or_else(|| (0..self.reader.schema().fields().len()).collect());
+        RelationScanExec::plan(
+            self.clone(),
+            columns,
+            filters.to_vec(),
+            limit,
+            state.config().target_partitions(),
+        )
     }
 }

@@ -71,19 +71,30 @@ pub fn scalars(parameters: &[ArrayRef]) -> Result<Vec<ScalarValue>> {
         .iter()
         .map(|array| match array.len() {
             1 => ScalarValue::try_from_array(array, 0).map_err(from_datafusion),
-            n => Err(Error::user(SqlState::PROTOCOL_VIOLATION, format!("a parameter has {n} values"))),
+            n => Err(Error::user(
+                SqlState::PROTOCOL_VIOLATION,
+                format!("a parameter has {n} values"),
+            )),
         })
         .collect()
 }
 
 /// The logical rules that benefit a plan for which [`is_simple`] holds.
-const SIMPLE_PLAN_RULES: [&str; 5] =
-    ["simplify_expressions", "eliminate_filter", "push_down_limit", "push_down_filter", "optimize_projections"];
+const SIMPLE_PLAN_RULES: [&str; 5] = [
+    "simplify_expressions",
+    "eliminate_filter",
+    "push_down_limit",
+    "push_down_filter",
+    "optimize_projections",
+];
 
 /// The state with only some of its rules.
 fn with_rules(state: &SessionState, is_chosen: &dyn Fn(&str) -> bool) -> SessionState {
     let builder = SessionStateBuilder::new_from_existing(state.clone());
-    builder.with_optimizer_rules(rules::logical(is_chosen)).with_physical_optimizer_rules(physical::optimizer_rules(is_chosen)).build()
+    builder
+        .with_optimizer_rules(rules::logical(is_chosen))
+        .with_physical_optimizer_rules(physical::optimizer_rules(is_chosen))
+        .build()
 }
 
 /// The states that queries are planned with.
@@ -101,7 +112,11 @@ impl PlannerStates {
         let mut simple = with_rules(&all, &|rule| SIMPLE_PLAN_RULES.contains(&rule));
         // As in PostgreSQL, the rows of a function or of VALUES keep their order.
         simple.config_mut().options_mut().optimizer.enable_round_robin_repartition = false;
-        PlannerStates { simple, statistics: Arc::new(StatisticsCache::new(statistics_bytes)), all: with_rules(&all, &|_| true) }
+        PlannerStates {
+            simple,
+            statistics: Arc::new(StatisticsCache::new(statistics_bytes)),
+            all: with_rules(&all, &|_| true),
+        }
     }
 
     /// The memory pool of all queries.
@@ -118,7 +133,10 @@ impl PlannerStates {
         };
         state.mark_start_execution();
         state.execution_props_mut().query_execution_start_time =
-            arrow::temporal_conversions::timestamp_us_to_datetime(StatementTime::current().transaction as i64).map(|time| time.and_utc());
+            arrow::temporal_conversions::timestamp_us_to_datetime(
+                StatementTime::current().transaction as i64,
+            )
+            .map(|time| time.and_utc());
         state
     }
 }
@@ -128,10 +146,18 @@ fn is_simple(plan: &LogicalPlan) -> bool {
     use LogicalPlan as P;
     let node = matches!(
         plan,
-        P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Limit(_) | P::TableScan(_) | P::EmptyRelation(_) | P::Values(_)
+        P::Projection(_)
+            | P::Filter(_)
+            | P::SubqueryAlias(_)
+            | P::Limit(_)
+            | P::TableScan(_)
+            | P::EmptyRelation(_)
+            | P::Values(_)
     );
-    let has_subquery = || plan.expressions().iter().any(|e| e.has(|e| matches!(e, Expr::ScalarSubquery(_))));
-    node && (matches!(plan, LogicalPlan::Values(_)) || !has_subquery()) && plan.inputs().into_iter().all(is_simple)
+    let has_subquery =
+        || plan.expressions().iter().any(|e| e.has(|e| matches!(e, Expr::ScalarSubquery(_))));
+    node && (matches!(plan, LogicalPlan::Values(_)) || !has_subquery())
+        && plan.inputs().into_iter().all(is_simple)
 }
 
 /// Replaces the functions that only run after `simplify_expressions`.
@@ -177,12 +203,17 @@ const RELEASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// After a sort has run out of memory: switches to one partition and small batches, unless that was tried.
 ///
 /// Each partition's merge of spilled runs takes all memory that it can get, which may leave none for the others.
-fn fall_back_to_serial_sort(state: &mut SessionState, first: Option<&datafusion::common::Result<RecordBatch>>) -> bool {
+fn fall_back_to_serial_sort(
+    state: &mut SessionState,
+    first: Option<&datafusion::common::Result<RecordBatch>>,
+) -> bool {
     let Some(Err(error)) = first else { return false };
     let DataFusionError::ResourcesExhausted(message) = error.find_root() else { return false };
-    let retries = message.lines().take(1).any(|line| line.contains("Sort")) && state.config().batch_size() > SERIAL_BATCH_ROWS;
+    let retries = message.lines().take(1).any(|line| line.contains("Sort"))
+        && state.config().batch_size() > SERIAL_BATCH_ROWS;
     if retries {
-        *state.config_mut() = state.config().clone().with_target_partitions(1).with_batch_size(SERIAL_BATCH_ROWS);
+        *state.config_mut() =
+            state.config().clone().with_target_partitions(1).with_batch_size(SERIAL_BATCH_ROWS);
     }
     retries
 }
@@ -191,23 +222,35 @@ fn fall_back_to_serial_sort(state: &mut SessionState, first: Option<&datafusion:
 const BATCHES_AHEAD: usize = 2;
 
 /// Starts a query. It is planned and computed on threads of its own.
-pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -> Result<QueryRows> {
+pub async fn run(
+    states: &PlannerStates,
+    point: &ReadPoint,
+    run: QueryRun<'_>,
+) -> Result<QueryRows> {
     let plan = resolve(run.query.plan.clone(), point)?;
     let plan = bind_parameters(plan, run.parameters)?;
     let mut state = states.for_plan(&plan, &run);
-    let plan =
-        if run.optimize && run.without_rule != "simplify_expressions" { plan } else { without_coalesce(plan).map_err(from_datafusion)? };
+    let plan = if run.optimize && run.without_rule != "simplify_expressions" {
+        plan
+    } else {
+        without_coalesce(plan).map_err(from_datafusion)?
+    };
     let (planned, started) = oneshot::channel();
     let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
     let (cancel, profile) = (run.cancel.clone(), run.profile.cloned());
-    let statistics = (run.optimize && run.without_rule != "join_order").then(|| states.statistics.clone());
+    let statistics =
+        (run.optimize && run.without_rule != "join_order").then(|| states.statistics.clone());
     let start = if is_deep(&plan) { spawn::deep_query } else { spawn::query };
     let task = start(StatementTime::current().scope(async move {
         let plan = match (state.optimize(&plan), statistics) {
             (Ok(plan), Some(statistics)) => crate::cost::optimize(plan, &state, &statistics).await,
             (plan, _) => plan,
         };
-        let plan = match plan.and_then(guard_plan).and_then(with_range_keys).and_then(physical::recursion::with_shared_work_tables) {
+        let plan = match plan
+            .and_then(guard_plan)
+            .and_then(with_range_keys)
+            .and_then(physical::recursion::with_shared_work_tables)
+        {
             Ok(plan) => plan,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };
@@ -235,7 +278,10 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
             drop(rows);
             // The tasks of the failed attempt release their memory only when they next yield.
             let deadline = eddyline_env::clock::now() + RELEASE_TIMEOUT;
-            while state.config().batch_size() == SERIAL_BATCH_ROWS && pool.reserved() > reserved && eddyline_env::clock::now() < deadline {
+            while state.config().batch_size() == SERIAL_BATCH_ROWS
+                && pool.reserved() > reserved
+                && eddyline_env::clock::now() < deadline
+            {
                 eddyline_env::clock::sleep(RELEASE_TIMEOUT / 200).await;
             }
             rows = match attempt(&state).await {
@@ -266,7 +312,10 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
         Some((next, (receiver, task)))
     });
     let schema = run.query.output.clone();
-    Ok(QueryRows { schema: schema.clone(), rows: guarded(rows.boxed(), schema, run.cancel.clone()) })
+    Ok(QueryRows {
+        schema: schema.clone(),
+        rows: guarded(rows.boxed(), schema, run.cancel.clone()),
+    })
 }
 
 /// A query's task, aborted on drop.
@@ -323,7 +372,11 @@ fn conform(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         return Ok(batch);
     }
     if batch.num_columns() != schema.fields().len() {
-        return Err(Error::internal(format!("query gave {} columns for {}", batch.num_columns(), schema.fields().len())));
+        return Err(Error::internal(format!(
+            "query gave {} columns for {}",
+            batch.num_columns(),
+            schema.fields().len()
+        )));
     }
     let rows = batch.num_rows();
     let mut columns = Vec::with_capacity(batch.num_columns());
@@ -346,9 +399,18 @@ fn conform(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
 pub fn with_results(query: &BoundQuery, results: &[Vec<RecordBatch>]) -> Result<BoundQuery> {
     let plan = query.plan.clone().map_all_up(|node| {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
-        let Some(StepSource { step, schema }) = scan.source.downcast_ref() else { return Ok(Transformed::no(node)) };
-        let batches = results[*step].iter().map(|batch| conform(batch.clone(), schema)).collect::<Result<_>>().map_err(into_datafusion)?;
-        let source = provider_as_source(Arc::new(datafusion::datasource::MemTable::try_new(schema.clone(), vec![batches])?));
+        let Some(StepSource { step, schema }) = scan.source.downcast_ref() else {
+            return Ok(Transformed::no(node));
+        };
+        let batches = results[*step]
+            .iter()
+            .map(|batch| conform(batch.clone(), schema))
+            .collect::<Result<_>>()
+            .map_err(into_datafusion)?;
+        let source = provider_as_source(Arc::new(datafusion::datasource::MemTable::try_new(
+            schema.clone(),
+            vec![batches],
+        )?));
         Ok(Transformed::yes(LogicalPlan::TableScan(TableScan { source, ..scan.clone() })))
     });
     Ok(BoundQuery { plan: plan.map_err(from_datafusion)?.data, output: query.output.clone() })
@@ -362,9 +424,10 @@ pub fn bind_parameters(plan: LogicalPlan, parameters: &[ArrayRef]) -> Result<Log
     // DataFusion's own substitution infers types again, and renames the columns of VALUES.
     let values = ParamValues::from(scalars(parameters)?);
     let bound = |part: Expr| match &part {
-        Expr::Placeholder(parameter) => {
-            Ok(Transformed::yes(Expr::Literal(values.get_placeholders_with_values(&parameter.id)?.into_inner().0, None)))
-        }
+        Expr::Placeholder(parameter) => Ok(Transformed::yes(Expr::Literal(
+            values.get_placeholders_with_values(&parameter.id)?.into_inner().0,
+            None,
+        ))),
         _ => Ok(Transformed::no(part)),
     };
     let plan = plan.map_all_up(|node| {
@@ -385,11 +448,17 @@ pub fn resolve(plan: LogicalPlan, point: &ReadPoint) -> Result<LogicalPlan> {
     let moments = LazyCell::new(AsOfResolver::now);
     let resolved = plan.map_all_up(|node| {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
-        let Some(source) = scan.source.downcast_ref::<RelationSource>() else { return Ok(Transformed::no(node)) };
+        let Some(source) = scan.source.downcast_ref::<RelationSource>() else {
+            return Ok(Transformed::no(node));
+        };
         let reader = match &source.as_of {
-            None if source.skips_locked => RelationReader::new(&point.skipping_locked(), source.relation),
+            None if source.skips_locked => {
+                RelationReader::new(&point.skipping_locked(), source.relation)
+            }
             None => RelationReader::new(point, source.relation),
-            Some(moment) => moments.epoch(moment).and_then(|epoch| RelationReader::at(point, source.relation, epoch)),
+            Some(moment) => moments
+                .epoch(moment)
+                .and_then(|epoch| RelationReader::at(point, source.relation, epoch)),
         };
         let reader = reader.map_err(into_datafusion)?;
         if reader.schema().fields() != source.schema.fields() {
@@ -399,7 +468,9 @@ pub fn resolve(plan: LogicalPlan, point: &ReadPoint) -> Result<LogicalPlan> {
                 "a relation of the statement was altered concurrently",
             )));
         }
-        let indexes = point.indexes(source.relation).filter(|_| source.as_of.is_none() && !source.skips_locked);
+        let indexes = point
+            .indexes(source.relation)
+            .filter(|_| source.as_of.is_none() && !source.skips_locked);
         let indexes = indexes.filter_map(|index| RelationReader::new(point, index).ok()).collect();
         let source = provider_as_source(std::sync::Arc::new(RelationTable::new(reader, indexes)));
         Ok(Transformed::yes(LogicalPlan::TableScan(TableScan { source, ..scan.clone() })))

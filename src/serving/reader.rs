@@ -7,11 +7,15 @@ use crate::pin::ReadPoint;
 use crate::write::changes::{TableWriteSet, WriteSet};
 use crate::write::reads::ReadLog;
 use arrow::array::new_null_array;
-use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{
+    Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array,
+};
 use arrow::compute::take;
 use arrow::datatypes::{FieldRef, SchemaRef};
 use eddyline_protocol::{ColumnDef, Relation, TableDesc};
-use eddyline_store::{KeyWindow, PrefixRows, ScanCondition, ScanOptions, StoreSnapshot, WindowLimit, WindowPage};
+use eddyline_store::{
+    KeyWindow, PrefixRows, ScanCondition, ScanOptions, StoreSnapshot, WindowLimit, WindowPage,
+};
 use eddyline_types::{Epoch, Error, ObjectId, Result};
 use futures::stream::{BoxStream, StreamExt};
 use std::collections::BTreeMap;
@@ -53,16 +57,21 @@ impl RelationReader {
         let epoch = point.epoch(id)?;
         let (relation, mut desc) = point.relation(id)?;
         let is_same = |(field, column): (&FieldRef, &ColumnDef)| {
-            (field.name(), field.data_type(), field.is_nullable()) == (&column.name, &column.data_type, column.nullable)
+            (field.name(), field.data_type(), field.is_nullable())
+                == (&column.name, &column.data_type, column.nullable)
                 && field.metadata().is_empty()
         };
-        let is_stored_schema =
-            desc.schema.fields().len() == relation.columns.len() && desc.schema.fields().iter().zip(&relation.columns).all(is_same);
+        let is_stored_schema = desc.schema.fields().len() == relation.columns.len()
+            && desc.schema.fields().iter().zip(&relation.columns).all(is_same);
         let schema = if is_stored_schema { desc.schema.clone() } else { relation.schema() };
         let stored = desc.schema.fields().len();
         let weighted = stored == relation.columns.len() + 1;
         if !weighted && stored != relation.columns.len() {
-            return Err(Error::internal(format!("\"{}\" has {} columns, its table {stored}", relation.name, relation.columns.len())));
+            return Err(Error::internal(format!(
+                "\"{}\" has {} columns, its table {stored}",
+                relation.name,
+                relation.columns.len()
+            )));
         }
         let mut changes = point.changes().of(id).cloned();
         changes.iter_mut().try_for_each(|changes| TableWriteSet::fit(changes, &relation))?;
@@ -75,7 +84,8 @@ impl RelationReader {
         if !weighted {
             desc.schema = schema.clone();
         }
-        let missing = point.missing_values.iter().filter(|value| value.table == id).cloned().collect();
+        let missing =
+            point.missing_values.iter().filter(|value| value.table == id).cloned().collect();
         Ok(RelationReader {
             snapshot,
             epoch,
@@ -91,7 +101,10 @@ impl RelationReader {
     }
 
     /// A replaced relation just before its swap, for reading its changes.
-    pub(crate) fn of_replaced(snapshot: &StoreSnapshot, old: &eddyline_protocol::replacement::ReplacedRelation) -> Self {
+    pub(crate) fn of_replaced(
+        snapshot: &StoreSnapshot,
+        old: &eddyline_protocol::replacement::ReplacedRelation,
+    ) -> Self {
         RelationReader {
             snapshot: snapshot.clone(),
             epoch: snapshot.committed(old.table.id).min(Epoch(old.epoch.0.saturating_sub(1))),
@@ -109,18 +122,34 @@ impl RelationReader {
     /// A reader of what a relation had at its last checkpoint at or before an epoch.
     pub fn at(point: &ReadPoint, id: ObjectId, epoch: Epoch) -> Result<Self> {
         let now = Self::new(&point.clone().with_changes(WriteSet::default()), id)?;
-        let added_later = now.relation.columns.iter().enumerate().filter(|(_, column)| epoch.millis() < column.added_ms);
-        let missing = added_later.map(|(column, of)| MissingValue { table: id, column, value: new_null_array(&of.data_type, 1) }).collect();
+        let added_later = now
+            .relation
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(_, column)| epoch.millis() < column.added_ms);
+        let missing = added_later
+            .map(|(column, of)| MissingValue {
+                table: id,
+                column,
+                value: new_null_array(&of.data_type, 1),
+            })
+            .collect();
         match now.snapshot.clone().at(now.desc.id, epoch) {
             Some((snapshot, epoch)) => Ok(RelationReader { snapshot, epoch, missing, ..now }),
-            None => Err(crate::time_travel::snapshot_too_old(&now.relation.name, epoch, now.snapshot.first_epoch(now.desc.id))),
+            None => Err(crate::time_travel::snapshot_too_old(
+                &now.relation.name,
+                epoch,
+                now.snapshot.first_epoch(now.desc.id),
+            )),
         }
     }
 
     /// A reader whose scans may leave out the rows that fail a condition.
     pub(crate) fn with_conditions(mut self, conditions: Vec<ScanCondition>) -> Self {
         self.conditions = conditions;
-        self.conditions.retain(|condition| self.missing.iter().all(|value| value.column != condition.column));
+        self.conditions
+            .retain(|condition| self.missing.iter().all(|value| value.column != condition.column));
         self
     }
 
@@ -162,14 +191,25 @@ impl RelationReader {
             return self.scan_changed(changes, ranges, columns);
         }
         let shape = Arc::new(ScanProjection::new(self, &columns)?);
-        let batches = self.scan_stored(ranges, ScanOptions { columns: Some(shape.stored.clone()), limit, ..ScanOptions::default() });
+        let batches = self.scan_stored(
+            ranges,
+            ScanOptions { columns: Some(shape.stored.clone()), limit, ..ScanOptions::default() },
+        );
         Ok(expand_all(shape, batches))
     }
 
-    fn scan_stored(&self, ranges: Vec<TableKeyRange>, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
-        let (columns, missing) = (options.columns.clone().unwrap_or_default(), self.missing.clone());
+    fn scan_stored(
+        &self,
+        ranges: Vec<TableKeyRange>,
+        options: ScanOptions,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        let (columns, missing) =
+            (options.columns.clone().unwrap_or_default(), self.missing.clone());
         let options = ScanOptions { conditions: self.conditions.clone(), ..options };
-        self.snapshot.scan_ranges(self.desc.id, self.epoch, ranges, options).map(move |batch| filled(batch?, &columns, &missing)).boxed()
+        self.snapshot
+            .scan_ranges(self.desc.id, self.epoch, ranges, options)
+            .map(move |batch| filled(batch?, &columns, &missing))
+            .boxed()
     }
 
     /// Scans the stored rows that the transaction has not changed, then the rows that it has written.
@@ -187,11 +227,20 @@ impl RelationReader {
             &RecordBatchOptions::new().with_row_count(Some(own.num_rows())),
         )?;
         let changes = changes.clone();
-        let stored = self.scan_stored(ranges, ScanOptions { columns: Some(columns), with_keys: true, ..ScanOptions::default() });
+        let stored = self.scan_stored(
+            ranges,
+            ScanOptions { columns: Some(columns), with_keys: true, ..ScanOptions::default() },
+        );
         let untouched = stored.map(move |batch| {
             let batch = batch?;
-            let (keys, rows) = batch.columns().split_last().ok_or_else(|| Error::internal("a scan gave no keys"))?;
-            let keys = keys.as_any().downcast_ref::<BinaryArray>().ok_or_else(|| Error::internal("scan returned non-binary keys"))?;
+            let (keys, rows) = batch
+                .columns()
+                .split_last()
+                .ok_or_else(|| Error::internal("a scan gave no keys"))?;
+            let keys = keys
+                .as_any()
+                .downcast_ref::<BinaryArray>()
+                .ok_or_else(|| Error::internal("scan returned non-binary keys"))?;
             let kept = changes.untouched(keys);
             let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
             let rows = RecordBatch::try_new_with_options(schema.clone(), rows.to_vec(), &options)?;
@@ -201,36 +250,62 @@ impl RelationReader {
     }
 
     /// Rows of some table keys: position in `keys` and row, positions ascending. A key of a multiset gives as many rows as it has.
-    pub async fn get(&self, keys: &BinaryArray, columns: &[usize]) -> Result<(Vec<usize>, RecordBatch)> {
+    pub async fn get(
+        &self,
+        keys: &BinaryArray,
+        columns: &[usize],
+    ) -> Result<(Vec<usize>, RecordBatch)> {
         if let Some(changes) = self.changes.as_ref().filter(|changes| !changes.is_all_spilled()) {
             return self.get_changed(changes, keys, columns).await;
         }
         if let Some(log) = &self.log {
-            log.record(self.relation.id, keys.iter().flatten().map(|key| (Bound::Included(key.to_vec()), Bound::Included(key.to_vec()))));
+            log.record(
+                self.relation.id,
+                keys.iter()
+                    .flatten()
+                    .map(|key| (Bound::Included(key.to_vec()), Bound::Included(key.to_vec()))),
+            );
         }
         let shape = ScanProjection::new(self, columns)?;
-        let (positions, batch) = self.snapshot.get(self.desc.id, self.epoch, keys, Some(&shape.stored)).await?;
+        let (positions, batch) =
+            self.snapshot.get(self.desc.id, self.epoch, keys, Some(&shape.stored)).await?;
         if self.weighted {
             return Err(Error::internal("a multiset has no keys to look up"));
         }
         Ok((positions, shape.rows(&filled(batch, &shape.stored, &self.missing)?, None)?))
     }
 
-    async fn get_changed(&self, changes: &TableWriteSet, keys: &BinaryArray, columns: &[usize]) -> Result<(Vec<usize>, RecordBatch)> {
+    async fn get_changed(
+        &self,
+        changes: &TableWriteSet,
+        keys: &BinaryArray,
+        columns: &[usize],
+    ) -> Result<(Vec<usize>, RecordBatch)> {
         let stored = RelationReader { changes: None, ..self.clone() };
         let (positions, batch) = Box::pin(stored.get(keys, columns)).await?;
-        let mut found: BTreeMap<usize, RecordBatch> = positions.into_iter().enumerate().map(|(i, at)| (at, batch.slice(i, 1))).collect();
+        let mut found: BTreeMap<usize, RecordBatch> =
+            positions.into_iter().enumerate().map(|(i, at)| (at, batch.slice(i, 1))).collect();
         for (at, key) in keys.iter().enumerate() {
             match key.map(|k| changes.row(k, columns)).transpose()?.flatten() {
                 None => {}
                 Some(None) => drop(found.remove(&at)),
                 Some(Some(row)) => {
                     let options = RecordBatchOptions::new().with_row_count(Some(1));
-                    found.insert(at, RecordBatch::try_new_with_options(batch.schema(), row.columns().to_vec(), &options)?);
+                    found.insert(
+                        at,
+                        RecordBatch::try_new_with_options(
+                            batch.schema(),
+                            row.columns().to_vec(),
+                            &options,
+                        )?,
+                    );
                 }
             }
         }
-        Ok((found.keys().copied().collect(), arrow::compute::concat_batches(&batch.schema(), found.values())?))
+        Ok((
+            found.keys().copied().collect(),
+            arrow::compute::concat_batches(&batch.schema(), found.values())?,
+        ))
     }
 
     /// Whether the transaction has changed nothing here, and does not record what it reads.
@@ -239,15 +314,29 @@ impl RelationReader {
     }
 
     /// See [`StoreSnapshot::read_window`]. Only for a reader that [has only stored rows](Self::has_only_stored_rows).
-    pub(crate) async fn read_window(&self, window: &KeyWindow, limit: WindowLimit, columns: &[usize]) -> Result<Option<WindowPage>> {
-        let mut page = self.snapshot.read_window(self.desc.id, self.epoch, window, limit, columns).await?;
+    pub(crate) async fn read_window(
+        &self,
+        window: &KeyWindow,
+        limit: WindowLimit,
+        columns: &[usize],
+    ) -> Result<Option<WindowPage>> {
+        let mut page =
+            self.snapshot.read_window(self.desc.id, self.epoch, window, limit, columns).await?;
         page.iter_mut().try_for_each(|page| fill(&mut page.columns, columns, &self.missing))?;
         Ok(page)
     }
 
     /// See [`StoreSnapshot::read_prefixes`]. Only for a reader that [has only stored rows](Self::has_only_stored_rows).
-    pub(crate) async fn read_prefixes(&self, prefixes: &[&[u8]], max_rows: usize, columns: &[usize]) -> Result<Option<PrefixRows>> {
-        let mut found = self.snapshot.read_prefixes(self.desc.id, self.epoch, prefixes, max_rows, columns).await?;
+    pub(crate) async fn read_prefixes(
+        &self,
+        prefixes: &[&[u8]],
+        max_rows: usize,
+        columns: &[usize],
+    ) -> Result<Option<PrefixRows>> {
+        let mut found = self
+            .snapshot
+            .read_prefixes(self.desc.id, self.epoch, prefixes, max_rows, columns)
+            .await?;
         found.iter_mut().try_for_each(|(_, arrays)| fill(arrays, columns, &self.missing))?;
         Ok(found)
     }
@@ -260,7 +349,10 @@ impl RelationReader {
     /// The rows in memory that the transaction has written, with all columns; `None`: it has changed none.
     pub fn own_rows(&self) -> Result<Option<RecordBatch>> {
         let all: Vec<usize> = (0..self.relation.columns.len()).collect();
-        self.changes.as_ref().map(|changes| changes.rows_in(&[(Bound::Unbounded, Bound::Unbounded)], &all)).transpose()
+        self.changes
+            .as_ref()
+            .map(|changes| changes.rows_in(&[(Bound::Unbounded, Bound::Unbounded)], &all))
+            .transpose()
     }
 
     /// Whether the transaction has rows of this relation in temporary files.
@@ -325,7 +417,11 @@ impl ScanProjection {
                 None => column.clone(),
             });
         }
-        Ok(RecordBatch::try_new_with_options(self.schema.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?)
+        Ok(RecordBatch::try_new_with_options(
+            self.schema.clone(),
+            columns,
+            &RecordBatchOptions::new().with_row_count(Some(rows)),
+        )?)
     }
 
     fn weights<'a>(&self, batch: &'a RecordBatch) -> Result<Option<&'a Int64Array>> {
@@ -333,7 +429,8 @@ impl ScanProjection {
             return Ok(None);
         }
         let column = batch.columns().last().and_then(|c| c.as_any().downcast_ref::<Int64Array>());
-        let weights = column.ok_or_else(|| Error::corruption("a multiset's rows have no weights"))?;
+        let weights =
+            column.ok_or_else(|| Error::corruption("a multiset's rows have no weights"))?;
         if weights.values().iter().all(|w| *w == 1) {
             return Ok(None);
         }

@@ -44,7 +44,10 @@ impl SessionSequences {
 
     fn check_writable(&self, function: &str) -> Result<()> {
         if self.given.lock().is_read_only {
-            return Err(Error::user(SqlState::READ_ONLY_TRANSACTION, format!("cannot execute {function}() in a read-only transaction")));
+            return Err(Error::user(
+                SqlState::READ_ONLY_TRANSACTION,
+                format!("cannot execute {function}() in a read-only transaction"),
+            ));
         }
         Ok(())
     }
@@ -92,17 +95,28 @@ impl SessionSequences {
     }
 
     /// Fills the given columns with new sequence values.
-    pub async fn fill(&self, rows: RecordBatch, numbered: &[(usize, ObjectId)]) -> Result<RecordBatch> {
+    pub async fn fill(
+        &self,
+        rows: RecordBatch,
+        numbered: &[(usize, ObjectId)],
+    ) -> Result<RecordBatch> {
         if numbered.is_empty() {
             return Ok(rows);
         }
         let mut columns = rows.columns().to_vec();
         for (column, sequence) in numbered {
-            let numbers: ArrayRef = Arc::new(Int64Array::from(self.take(*sequence, rows.num_rows()).await?));
-            columns[*column] = eddyline_expr::assignment::assign(&numbers, columns[*column].data_type())?;
+            let numbers: ArrayRef =
+                Arc::new(Int64Array::from(self.take(*sequence, rows.num_rows()).await?));
+            columns[*column] =
+                eddyline_expr::assignment::assign(&numbers, columns[*column].data_type())?;
         }
-        let fields: Vec<Field> =
-            rows.schema().fields().iter().zip(&columns).map(|(f, c)| Field::new(f.name(), c.data_type().clone(), true)).collect();
+        let fields: Vec<Field> = rows
+            .schema()
+            .fields()
+            .iter()
+            .zip(&columns)
+            .map(|(f, c)| Field::new(f.name(), c.data_type().clone(), true))
+            .collect();
         Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)?)
     }
 }

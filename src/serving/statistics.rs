@@ -36,9 +36,15 @@ impl StatisticsCache {
     pub fn cached(&self, reader: &RelationReader) -> Option<(Arc<RelationStatistics>, bool)> {
         let row_versions = reader.row_versions().ok()?;
         let tables = self.tables.lock();
-        let known = tables.get(&reader.desc().id).filter(|known| known.statistics.sample.schema_ref() == reader.schema())?;
+        let known = tables
+            .get(&reader.desc().id)
+            .filter(|known| known.statistics.sample.schema_ref() == reader.schema())?;
         let is_recent = known.epoch == reader.epoch() || known.sampled.elapsed() < MAX_AGE;
-        Some((known.statistics.clone(), is_recent && row_versions.abs_diff(known.row_versions) <= known.row_versions / CHANGE_DIVISOR))
+        Some((
+            known.statistics.clone(),
+            is_recent
+                && row_versions.abs_diff(known.row_versions) <= known.row_versions / CHANGE_DIVISOR,
+        ))
     }
 
     /// Fresh statistics.
@@ -47,9 +53,16 @@ impl StatisticsCache {
             return Ok(statistics);
         }
         let sample = reader.snapshot().sample(reader.desc().id, reader.epoch()).await?;
-        let leading_key = reader.desc().key.first().filter(|_| reader.desc().distribution == 1).map(|key| key.column);
-        let statistics =
-            Arc::new(RelationStatistics { leading_key, ..RelationStatistics::new(reader.schema(), sample.rows, &sample.clusters)? });
+        let leading_key = reader
+            .desc()
+            .key
+            .first()
+            .filter(|_| reader.desc().distribution == 1)
+            .map(|key| key.column);
+        let statistics = Arc::new(RelationStatistics {
+            leading_key,
+            ..RelationStatistics::new(reader.schema(), sample.rows, &sample.clusters)?
+        });
         let entry = CachedStatistics {
             statistics: statistics.clone(),
             row_versions: reader.row_versions()?,
@@ -59,7 +72,8 @@ impl StatisticsCache {
         };
         let mut tables = self.tables.lock();
         while tables.values().map(|known| known.bytes).sum::<usize>() > self.capacity_bytes
-            && let Some(oldest) = tables.iter().min_by_key(|(_, known)| known.sampled).map(|(table, _)| *table)
+            && let Some(oldest) =
+                tables.iter().min_by_key(|(_, known)| known.sampled).map(|(table, _)| *table)
         {
             tables.remove(&oldest);
         }

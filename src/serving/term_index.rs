@@ -42,7 +42,12 @@ impl Postings {
 fn distinct_order(keys: &BinaryArray) -> UInt32Array {
     let KeyOrder { rows, repeats } = key_order(keys);
     match repeats {
-        Some(repeats) => rows.into_iter().zip(repeats).filter(|(_, is_repeated)| !is_repeated).map(|(row, _)| row).collect(),
+        Some(repeats) => rows
+            .into_iter()
+            .zip(repeats)
+            .filter(|(_, is_repeated)| !is_repeated)
+            .map(|(row, _)| row)
+            .collect(),
         None => rows.into(),
     }
 }
@@ -55,9 +60,16 @@ pub(crate) struct TermIndex<'a> {
 
 impl TermIndex<'_> {
     /// `None`: the index cannot narrow the rows down to about `limit`.
-    pub async fn search(&self, search: &TermSearch, limit: usize) -> Result<Option<TermCandidates>> {
+    pub async fn search(
+        &self,
+        search: &TermSearch,
+        limit: usize,
+    ) -> Result<Option<TermCandidates>> {
         let has_table_key = self.table.desc().key_columns() == self.table.relation().key;
-        if !has_table_key || !self.table.has_only_stored_rows() || !self.index.has_only_stored_rows() {
+        if !has_table_key
+            || !self.table.has_only_stored_rows()
+            || !self.index.has_only_stored_rows()
+        {
             return Ok(None);
         }
         let Some(found) = self.find(&search.query, limit, 0).await? else { return Ok(None) };
@@ -65,7 +77,10 @@ impl TermIndex<'_> {
             0 => BinaryArray::new_null(0),
             rows => self.table.desc().key_codec()?.encode(&found.columns, rows)?,
         };
-        Ok(Some(TermCandidates { keys: take_keys(&keys, &distinct_order(&keys))?, is_exact: found.is_exact && search.is_exact }))
+        Ok(Some(TermCandidates {
+            keys: take_keys(&keys, &distinct_order(&keys))?,
+            is_exact: found.is_exact && search.is_exact,
+        }))
     }
 
     /// The keys without their vnodes.
@@ -78,7 +93,10 @@ impl TermIndex<'_> {
         if of.len() == 0 {
             return Ok(of);
         }
-        Ok(Postings { columns: take_arrays(&of.columns, &distinct_order(&self.keys(&of)?), None)?, ..of })
+        Ok(Postings {
+            columns: take_arrays(&of.columns, &distinct_order(&self.keys(&of)?), None)?,
+            ..of
+        })
     }
 
     /// Searches the longer list for each row of the shorter one.
@@ -99,10 +117,18 @@ impl TermIndex<'_> {
             }
             at < keys.len() && keys.value(at) == key
         });
-        Ok(Postings { columns: take_arrays(&short.columns, &UInt32Array::from_iter_values(rows), None)?, is_exact })
+        Ok(Postings {
+            columns: take_arrays(&short.columns, &UInt32Array::from_iter_values(rows), None)?,
+            is_exact,
+        })
     }
 
-    fn find<'f>(&'f self, query: &'f TermQuery, limit: usize, depth: usize) -> BoxFuture<'f, Result<Option<Postings>>> {
+    fn find<'f>(
+        &'f self,
+        query: &'f TermQuery,
+        limit: usize,
+        depth: usize,
+    ) -> BoxFuture<'f, Result<Option<Postings>>> {
         Box::pin(async move {
             match query {
                 _ if depth > MAX_DEPTH => Ok(None),
@@ -112,14 +138,20 @@ impl TermIndex<'_> {
                 TermQuery::Any(parts) => {
                     let (mut all, mut left) = (Vec::new(), limit);
                     for part in parts {
-                        let Some(found) = self.find(part, left, depth + 1).await? else { return Ok(None) };
+                        let Some(found) = self.find(part, left, depth + 1).await? else {
+                            return Ok(None);
+                        };
                         left = left.saturating_sub(found.len()).max(1);
                         all.push(found);
                     }
                     let is_exact = all.iter().all(|found| found.is_exact);
                     all.retain(|found| found.len() > 0);
-                    let column = |at: usize| concat(&Vec::from_iter(all.iter().map(|found| found.columns[at].as_ref())));
-                    let columns = (0..all.first().map_or(0, |found| found.columns.len())).map(column).collect::<Result<_, _>>()?;
+                    let column = |at: usize| {
+                        concat(&Vec::from_iter(all.iter().map(|found| found.columns[at].as_ref())))
+                    };
+                    let columns = (0..all.first().map_or(0, |found| found.columns.len()))
+                        .map(column)
+                        .collect::<Result<_, _>>()?;
                     self.sorted(Postings { columns, is_exact }).map(Some)
                 }
             }
@@ -127,20 +159,36 @@ impl TermIndex<'_> {
     }
 
     /// Starts with the rare parts. A part that is far more common than the rows found so far is left to the caller's check.
-    async fn intersection(&self, parts: &[TermQuery], limit: usize, depth: usize) -> Result<Option<Postings>> {
+    async fn intersection(
+        &self,
+        parts: &[TermQuery],
+        limit: usize,
+        depth: usize,
+    ) -> Result<Option<Postings>> {
         let (mut open, mut found) = (Vec::from_iter(parts), None::<Postings>);
-        let useful = |found: &Option<Postings>| found.as_ref().map_or(limit, |found| (found.len() * ENTRIES_PER_ROW).min(limit));
+        let useful = |found: &Option<Postings>| {
+            found.as_ref().map_or(limit, |found| (found.len() * ENTRIES_PER_ROW).min(limit))
+        };
         let mut allowed = if parts.len() == 1 { limit } else { FIRST_ENTRIES };
         loop {
             for part in std::mem::take(&mut open) {
                 let entries = allowed.min(useful(&found));
                 match if entries == 0 { None } else { self.find(part, entries, depth).await? } {
-                    Some(own) => found = Some(if let Some(found) = found { self.shared(found, own)? } else { own }),
+                    Some(own) => {
+                        found = Some(if let Some(found) = found {
+                            self.shared(found, own)?
+                        } else {
+                            own
+                        })
+                    }
                     None => open.push(part),
                 }
             }
             if open.is_empty() || allowed >= useful(&found) {
-                return Ok(found.map(|found| Postings { is_exact: found.is_exact && open.is_empty(), ..found }));
+                return Ok(found.map(|found| Postings {
+                    is_exact: found.is_exact && open.is_empty(),
+                    ..found
+                }));
             }
             allowed *= GROWTH;
         }
@@ -149,11 +197,20 @@ impl TermIndex<'_> {
     async fn read(&self, term: &[u8], is_prefix: bool, limit: usize) -> Result<Option<Postings>> {
         let codec = self.index.desc().key_codec()?;
         // A term begins with the small number of its key, so it has a successor.
-        let terms = [Arc::new(BinaryArray::from_iter_values([term, &prefix_end(term).unwrap_or_default()])) as _];
+        let terms = [Arc::new(BinaryArray::from_iter_values([
+            term,
+            &prefix_end(term).unwrap_or_default(),
+        ])) as _];
         let bounds = codec.codec().encode(&terms, 2)?;
         let start = bounds.value(0).to_vec();
         let window = if is_prefix {
-            KeyWindow { vnode: None, start, end: Some(bounds.value(1).to_vec()), prefix_bytes: 0, is_reversed: false }
+            KeyWindow {
+                vnode: None,
+                start,
+                end: Some(bounds.value(1).to_vec()),
+                prefix_bytes: 0,
+                is_reversed: false,
+            }
         } else {
             KeyWindow {
                 vnode: Some(codec.vnodes(&terms, 2)?[0]),
@@ -164,10 +221,14 @@ impl TermIndex<'_> {
             }
         };
         let columns = Vec::from_iter(1..self.index.schema().fields().len());
-        let Some(page) = self.index.read_window(&window, WindowLimit::All(limit), &columns).await? else { return Ok(None) };
+        let Some(page) = self.index.read_window(&window, WindowLimit::All(limit), &columns).await?
+        else {
+            return Ok(None);
+        };
         let found = Postings { columns: page.columns, is_exact: true };
         // An index may order the table's key in another way, as a canonical number or descending.
-        let is_ordered = !is_prefix && codec.codec().fields()[1..] == *self.table.desc().key_codec()?.codec().fields();
+        let is_ordered = !is_prefix
+            && codec.codec().fields()[1..] == *self.table.desc().key_codec()?.codec().fields();
         Ok(Some(if is_ordered { found } else { self.sorted(found)? }))
     }
 }

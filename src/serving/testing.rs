@@ -6,7 +6,9 @@ use crate::lookup::PointRead;
 use crate::pin::{ClusterView, ReadFreshness, ReadPoint};
 use crate::query::QueryRun;
 use crate::system::SystemState;
-use arrow::array::{ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, StringArray};
+use arrow::array::{
+    ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, StringArray,
+};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use arrow::util::pretty::pretty_format_batches;
 use datafusion::functions_aggregate::expr_fn::{count, sum};
@@ -16,7 +18,9 @@ use eddyline_expr::bound::{BoundQuery, RelationSource};
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::catalog::{Job, JobStatus};
 use eddyline_protocol::table::KeyColumn;
-use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Frontier, Frontiers, Relation, RelationKind, TableDesc};
+use eddyline_protocol::{
+    Catalog, ColumnDef, FragmentGraph, Frontier, Frontiers, Relation, RelationKind, TableDesc,
+};
 use eddyline_store::{Store, StoreConfig};
 use eddyline_types::{Epoch, JobId, ObjectId, Result, SqlState, TableId};
 use futures::TryStreamExt;
@@ -54,11 +58,16 @@ struct ServingFixture {
 
 /// `t (k bigint, s varchar, v bigint)` with key (k, s), distributed by k; or without a key, with weights.
 fn relation(id: u32, name: &str, kind: RelationKind, keyed: bool) -> (Relation, TableDesc) {
-    let mut columns = vec![ColumnDef::new("k", DataType::Int64), ColumnDef::new("s", DataType::Utf8), ColumnDef::new("v", DataType::Int64)];
+    let mut columns = vec![
+        ColumnDef::new("k", DataType::Int64),
+        ColumnDef::new("s", DataType::Utf8),
+        ColumnDef::new("v", DataType::Int64),
+    ];
     columns[0].nullable = !keyed;
     columns[1].nullable = !keyed;
     columns[2].default = Some("7".into());
-    let mut fields: Vec<Field> = columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
+    let mut fields: Vec<Field> =
+        columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
     let key = if keyed { vec![0, 1] } else { vec![0, 1, 2] };
     if !keyed {
         fields.push(Field::new("_weight", DataType::Int64, false));
@@ -101,12 +110,21 @@ fn relation(id: u32, name: &str, kind: RelationKind, keyed: bool) -> (Relation, 
 impl ServingFixture {
     async fn new() -> ServingFixture {
         let objects = eddyline_objects::ObjectStorage::open("memory://").expect("memory");
-        let config =
-            StoreConfig { block_size_bytes: 4096, block_cache_bytes: 1 << 20, shared_buffer_bytes: 64 << 20, ..StoreConfig::default() };
+        let config = StoreConfig {
+            block_size_bytes: 4096,
+            block_cache_bytes: 1 << 20,
+            shared_buffer_bytes: 64 << 20,
+            ..StoreConfig::default()
+        };
         let store = Store::open(objects, config, Arc::default()).await.expect("a store");
         let view = Arc::new(FakeClusterView::default());
-        let serving =
-            ServingEngine::new(store.clone(), view.clone(), Arc::new(EmptySystemState), ServingConfig::default()).expect("an engine");
+        let serving = ServingEngine::new(
+            store.clone(),
+            view.clone(),
+            Arc::new(EmptySystemState),
+            ServingConfig::default(),
+        )
+        .expect("an engine");
         let world = ServingFixture { store, view, serving };
         world.create(relation(1, "t", RelationKind::Table, true));
         world.create(relation(2, "bag", RelationKind::MaterializedView, false));
@@ -130,12 +148,20 @@ impl ServingFixture {
             job: relation.id.into(),
             name: "errors".into(),
             schema: eddyline_protocol::error_record::errors_schema(),
-            key: eddyline_protocol::error_record::ERRORS_KEY.iter().map(|c| KeyColumn::ascending(*c)).collect(),
+            key: eddyline_protocol::error_record::ERRORS_KEY
+                .iter()
+                .map(|c| KeyColumn::ascending(*c))
+                .collect(),
             distribution: 0,
         };
         self.store.register(&errors);
-        let job =
-            Job { id: relation.id.into(), status: JobStatus::Running, parallelism: 1, graph: Arc::new(graph), options: Default::default() };
+        let job = Job {
+            id: relation.id.into(),
+            status: JobStatus::Running,
+            parallelism: 1,
+            graph: Arc::new(graph),
+            options: Default::default(),
+        };
         catalog.jobs.insert(job.id, Arc::new(job));
         catalog.relations.insert(relation.id, Arc::new(relation));
         catalog.version += 1;
@@ -149,14 +175,20 @@ impl ServingFixture {
     fn write(&self, id: u32, epoch: u64, columns: Vec<ArrayRef>, deleted: &[bool]) {
         let desc = self.desc(id);
         let rows = RecordBatch::try_new(desc.schema.clone(), columns).expect("rows");
-        let key: Vec<ArrayRef> = desc.key_columns().iter().map(|c| rows.column(*c).clone()).collect();
+        let key: Vec<ArrayRef> =
+            desc.key_columns().iter().map(|c| rows.column(*c).clone()).collect();
         let keys = desc.key_codec().expect("a codec").encode(&key, rows.num_rows()).expect("keys");
         let mut order: Vec<u32> = (0..rows.num_rows() as u32).collect();
         order.sort_by(|a, b| keys.value(*a as usize).cmp(keys.value(*b as usize)));
         let sorted = BinaryArray::from_iter_values(order.iter().map(|i| keys.value(*i as usize)));
-        let tombstones = (!deleted.is_empty()).then(|| BooleanArray::from_iter(order.iter().map(|i| Some(deleted[*i as usize]))));
-        let rows = arrow::compute::take_record_batch(&rows, &arrow::array::UInt32Array::from(order)).expect("rows");
-        self.store.write(Epoch(epoch), TableWrite { table: desc.id, keys: sorted, rows, tombstones }).expect("a write");
+        let tombstones = (!deleted.is_empty())
+            .then(|| BooleanArray::from_iter(order.iter().map(|i| Some(deleted[*i as usize]))));
+        let rows =
+            arrow::compute::take_record_batch(&rows, &arrow::array::UInt32Array::from(order))
+                .expect("rows");
+        self.store
+            .write(Epoch(epoch), TableWrite { table: desc.id, keys: sorted, rows, tombstones })
+            .expect("a write");
     }
 
     fn set(&self, id: u32, rows: &[(i64, &str, i64)], epoch: u64) {
@@ -164,7 +196,8 @@ impl ServingFixture {
     }
 
     fn frontier(&self, collected: u64, committed: u64, generation: u64) {
-        let frontier = Frontier { collected: Epoch(collected), committed: Epoch(committed), generation };
+        let frontier =
+            Frontier { collected: Epoch(collected), committed: Epoch(committed), generation };
         let jobs = [1, 2].into_iter().map(|j| (JobId(j), frontier)).collect();
         *self.view.frontiers.lock() = Arc::new(Frontiers { jobs });
     }
@@ -176,8 +209,14 @@ impl ServingFixture {
     async fn rows(&self, plan: LogicalPlan) -> Result<Vec<RecordBatch>> {
         let output = Arc::new(plan.schema().as_arrow().clone());
         let query = BoundQuery { plan, output };
-        let run =
-            QueryRun { query: &query, parameters: &[], cancel: &CancelToken::default(), optimize: true, without_rule: "", profile: None };
+        let run = QueryRun {
+            query: &query,
+            parameters: &[],
+            cancel: &CancelToken::default(),
+            optimize: true,
+            without_rule: "",
+            profile: None,
+        };
         self.serving.query(&self.pin(), run).await?.rows.try_collect().await
     }
 
@@ -197,16 +236,23 @@ fn columns(rows: &[(i64, &str, i64)]) -> Vec<ArrayRef> {
 
 fn schema(nullable: bool) -> SchemaRef {
     let field = |name: &str, data_type, key: bool| Field::new(name, data_type, nullable || !key);
-    Arc::new(Schema::new(vec![field("k", DataType::Int64, true), field("s", DataType::Utf8, true), field("v", DataType::Int64, false)]))
+    Arc::new(Schema::new(vec![
+        field("k", DataType::Int64, true),
+        field("s", DataType::Utf8, true),
+        field("v", DataType::Int64, false),
+    ]))
 }
 
 fn scan(id: u32) -> LogicalPlanBuilder {
     let source = RelationSource::new(ObjectId(id), schema(id == 2));
-    LogicalPlanBuilder::scan(if id == 1 { "t" } else { "bag" }, Arc::new(source), None).expect("a scan")
+    LogicalPlanBuilder::scan(if id == 1 { "t" } else { "bag" }, Arc::new(source), None)
+        .expect("a scan")
 }
 
 fn counted(plan: LogicalPlanBuilder) -> LogicalPlan {
-    plan.aggregate(Vec::<Expr>::new(), vec![count(lit(1i64)), sum(col("v"))]).and_then(|b| b.build()).expect("a plan")
+    plan.aggregate(Vec::<Expr>::new(), vec![count(lit(1i64)), sum(col("v"))])
+        .and_then(|b| b.build())
+        .expect("a plan")
 }
 
 /// Without the padding that depends on the names of columns.
@@ -225,8 +271,11 @@ async fn a_query_reads_whole_epochs_up_to_the_frontier() {
     world.frontier(6, 0, 0);
     let shown = world.text(counted(scan(1))).await;
     assert!(squeezed(&shown).contains("| 3 | 61 |"), "{shown}");
-    let filtered = scan(1).filter(col("k").eq(lit(2i64)).and(col("s").eq(lit("b")))).expect("a filter");
-    let shown = world.text(filtered.project([col("v"), col("k")]).expect("columns").build().expect("a plan")).await;
+    let filtered =
+        scan(1).filter(col("k").eq(lit(2i64)).and(col("s").eq(lit("b")))).expect("a filter");
+    let shown = world
+        .text(filtered.project([col("v"), col("k")]).expect("columns").build().expect("a plan"))
+        .await;
     assert!(shown.contains("| 21 | 2 |"), "{shown}");
 }
 
@@ -235,10 +284,18 @@ async fn committed_reads_see_only_what_was_installed() {
     let world = ServingFixture::new().await;
     world.set(1, &[(1, "a", 1)], 5);
     let delta = world.store.upload(&[TableId(1)], Epoch(5)).await.expect("an upload");
-    world.store.install(Arc::new(eddyline_protocol::StoreVersion::default().apply(&delta).expect("a version")));
+    world.store.install(Arc::new(
+        eddyline_protocol::StoreVersion::default().apply(&delta).expect("a version"),
+    ));
     world.set(1, &[(2, "b", 2)], 6);
     world.frontier(6, 5, 0);
-    let read = |freshness| world.serving.pin(&[ObjectId(1)], freshness).and_then(|p| p.epoch(ObjectId(1))).expect("an epoch");
+    let read = |freshness| {
+        world
+            .serving
+            .pin(&[ObjectId(1)], freshness)
+            .and_then(|p| p.epoch(ObjectId(1)))
+            .expect("an epoch")
+    };
     assert_eq!((read(ReadFreshness::Committed), read(ReadFreshness::Latest)), (Epoch(5), Epoch(6)));
 }
 
@@ -253,16 +310,27 @@ async fn point_reads_find_keys_and_prefixes() {
         let (serving, point) = (world.serving.clone(), point.clone());
         async move {
             let read = PointRead { relation: ObjectId(1), key, whole_key, columns: &[2], limit };
-            serving.read_point(&point, &read).await.expect("rows").column(0).as_primitive::<Int64Type>().values().to_vec()
+            serving
+                .read_point(&point, &read)
+                .await
+                .expect("rows")
+                .column(0)
+                .as_primitive::<Int64Type>()
+                .values()
+                .to_vec()
         }
     };
-    let (k, s) = (|v: i64| ScalarValue::Int64(Some(v)), |v: &str| ScalarValue::Utf8(Some(v.into())));
+    let (k, s) =
+        (|v: i64| ScalarValue::Int64(Some(v)), |v: &str| ScalarValue::Utf8(Some(v.into())));
     assert_eq!(read(vec![k(1), s("b")], true, None).await, [11]);
     assert_eq!(read(vec![k(1)], false, None).await, [10, 11]);
     assert_eq!(read(vec![k(1)], false, Some(1)).await, [10]);
     assert_eq!(read(vec![k(i64::MAX)], false, None).await, [9]);
     assert!(read(vec![k(2), s("a")], true, None).await.is_empty(), "it was deleted");
-    assert!(read(vec![k(1), ScalarValue::Utf8(None)], true, None).await.is_empty(), "NULL equals nothing");
+    assert!(
+        read(vec![k(1), ScalarValue::Utf8(None)], true, None).await.is_empty(),
+        "NULL equals nothing"
+    );
 }
 
 #[tokio::test]
@@ -275,7 +343,10 @@ async fn rows_without_a_key_come_as_often_as_they_are_there() {
     let shown = world.text(counted(scan(2))).await;
     assert!(squeezed(&shown).contains("| 4 | 8 |"), "{shown}");
     let limited = scan(2).limit(0, Some(2)).and_then(|b| b.build()).expect("a plan");
-    assert_eq!(world.rows(limited).await.expect("rows").iter().map(|b| b.num_rows()).sum::<usize>(), 2);
+    assert_eq!(
+        world.rows(limited).await.expect("rows").iter().map(|b| b.num_rows()).sum::<usize>(),
+        2
+    );
     let starred = world.text(scan(2).build().expect("a plan")).await;
     assert!(!starred.contains("_weight"), "{starred}");
 }
@@ -293,8 +364,14 @@ async fn pushed_predicates_find_what_filters_find() {
             let key = (rng.random_range(-5..15i64), format!("s{}", rng.random_range(0..4u8)));
             changes.insert(key, rng.random_bool(0.8).then(|| rng.random_range(0..100)));
         }
-        let rows: Vec<(i64, &str, i64)> = changes.iter().map(|((k, s), v)| (*k, s.as_str(), v.unwrap_or(0))).collect();
-        world.write(1, epoch, columns(&rows), &changes.values().map(Option::is_none).collect::<Vec<_>>());
+        let rows: Vec<(i64, &str, i64)> =
+            changes.iter().map(|((k, s), v)| (*k, s.as_str(), v.unwrap_or(0))).collect();
+        world.write(
+            1,
+            epoch,
+            columns(&rows),
+            &changes.values().map(Option::is_none).collect::<Vec<_>>(),
+        );
         for (key, value) in changes {
             match value {
                 Some(value) => model.insert(key, value),
@@ -305,16 +382,35 @@ async fn pushed_predicates_find_what_filters_find() {
     world.frontier(19, 0, 0);
     type Test = Box<dyn Fn(i64, &str) -> bool>;
     for round in 0..150 {
-        let (a, b, s) = (rng.random_range(-6..16i64), rng.random_range(-6..16i64), format!("s{}", rng.random_range(0..5u8)));
+        let (a, b, s) = (
+            rng.random_range(-6..16i64),
+            rng.random_range(-6..16i64),
+            format!("s{}", rng.random_range(0..5u8)),
+        );
         let text = s.clone();
         let (predicate, test): (Expr, Test) = match rng.random_range(0..7u8) {
             0 => (col("k").eq(lit(a)), Box::new(move |k, _| k == a)),
-            1 => (col("k").eq(lit(a)).and(col("s").gt(lit(s))), Box::new(move |k, x| k == a && x > text.as_str())),
+            1 => (
+                col("k").eq(lit(a)).and(col("s").gt(lit(s))),
+                Box::new(move |k, x| k == a && x > text.as_str()),
+            ),
             2 => (col("k").between(lit(a), lit(b)), Box::new(move |k, _| (a..=b).contains(&k))),
-            3 => (col("k").in_list(vec![lit(a), lit(b)], false), Box::new(move |k, _| k == a || k == b)),
-            4 => (col("k").gt_eq(lit(a)).and(col("k").lt(lit(b))), Box::new(move |k, _| (a..b).contains(&k))),
-            5 => (col("k").eq(lit(a)).or(col("s").eq(lit(s))), Box::new(move |k, x| k == a || x == text)),
-            _ => (col("s").lt_eq(lit(s)).and(col("k").lt(lit(a))), Box::new(move |k, x| x <= text.as_str() && k < a)),
+            3 => (
+                col("k").in_list(vec![lit(a), lit(b)], false),
+                Box::new(move |k, _| k == a || k == b),
+            ),
+            4 => (
+                col("k").gt_eq(lit(a)).and(col("k").lt(lit(b))),
+                Box::new(move |k, _| (a..b).contains(&k)),
+            ),
+            5 => (
+                col("k").eq(lit(a)).or(col("s").eq(lit(s))),
+                Box::new(move |k, x| k == a || x == text),
+            ),
+            _ => (
+                col("s").lt_eq(lit(s)).and(col("k").lt(lit(a))),
+                Box::new(move |k, x| x <= text.as_str() && k < a),
+            ),
         };
         let plan = scan(1).filter(predicate.clone()).and_then(|b| b.build()).expect("a plan");
         let mut found = Vec::new();
@@ -324,10 +420,13 @@ async fn pushed_predicates_find_what_filters_find() {
                 batch.column(1).as_string::<i32>(),
                 batch.column(2).as_primitive::<Int64Type>(),
             );
-            found.extend((0..batch.num_rows()).map(|i| ((k.value(i), s.value(i).to_owned()), v.value(i))));
+            found.extend(
+                (0..batch.num_rows()).map(|i| ((k.value(i), s.value(i).to_owned()), v.value(i))),
+            );
         }
         found.sort();
-        let expected: Vec<_> = model.iter().filter(|((k, s), _)| test(*k, s)).map(|(k, v)| (k.clone(), *v)).collect();
+        let expected: Vec<_> =
+            model.iter().filter(|((k, s), _)| test(*k, s)).map(|(k, v)| (k.clone(), *v)).collect();
         assert_eq!(found, expected, "seed {seed}, round {round}: {predicate}");
     }
 }
@@ -342,8 +441,18 @@ async fn a_rolled_back_frontier_is_never_pinned_with_newer_rows() {
     world.frontier(4, 4, 1);
     world.store.discard(&[TableId(1)]);
     let after = world.pin();
-    assert_eq!((after.frontier(ObjectId(1)).map(|f| f.generation), after.epoch(ObjectId(1)).expect("an epoch")), (Some(1), Epoch(4)));
-    assert_eq!(point.epoch(ObjectId(1)).expect("an epoch"), Epoch(5), "a pinned point stays what it was");
+    assert_eq!(
+        (
+            after.frontier(ObjectId(1)).map(|f| f.generation),
+            after.epoch(ObjectId(1)).expect("an epoch")
+        ),
+        (Some(1), Epoch(4))
+    );
+    assert_eq!(
+        point.epoch(ObjectId(1)).expect("an epoch"),
+        Epoch(5),
+        "a pinned point stays what it was"
+    );
 }
 
 #[tokio::test]
@@ -354,10 +463,26 @@ async fn a_query_beyond_its_memory_is_refused_by_name() {
     world.set(1, &rows, 5);
     world.frontier(5, 0, 0);
     let config = ServingConfig { memory_bytes: 200_000, ..ServingConfig::default() };
-    let small = ServingEngine::new(world.store.clone(), world.view.clone(), Arc::new(EmptySystemState), config).expect("an engine");
-    let plan = scan(1).aggregate(vec![col("s")], vec![count(lit(1i64))]).and_then(|b| b.build()).expect("a plan");
+    let small = ServingEngine::new(
+        world.store.clone(),
+        world.view.clone(),
+        Arc::new(EmptySystemState),
+        config,
+    )
+    .expect("an engine");
+    let plan = scan(1)
+        .aggregate(vec![col("s")], vec![count(lit(1i64))])
+        .and_then(|b| b.build())
+        .expect("a plan");
     let query = BoundQuery { output: Arc::new(plan.schema().as_arrow().clone()), plan };
-    let run = QueryRun { query: &query, parameters: &[], cancel: &CancelToken::default(), optimize: true, without_rule: "", profile: None };
+    let run = QueryRun {
+        query: &query,
+        parameters: &[],
+        cancel: &CancelToken::default(),
+        optimize: true,
+        without_rule: "",
+        profile: None,
+    };
     let rows = small.query(&world.pin(), run).await.expect("a start");
     match rows.rows.try_collect::<Vec<_>>().await {
         Err(e) => assert_eq!(e.sqlstate(), SqlState::OUT_OF_MEMORY, "{e}"),

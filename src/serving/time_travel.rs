@@ -22,7 +22,8 @@ impl AsOfResolver {
 
     /// The last epoch of a moment: see `RelationSource::as_of`.
     pub(crate) fn epoch(&self, moment: &Expr) -> Result<Epoch> {
-        let Expr::Literal(value, _) = self.0.simplify(moment.clone()).map_err(from_datafusion)? else {
+        let Expr::Literal(value, _) = self.0.simplify(moment.clone()).map_err(from_datafusion)?
+        else {
             return Err(invalid_as_of("must be the same for all rows"));
         };
         if value.is_null() {
@@ -46,16 +47,27 @@ impl AsOfResolver {
 }
 
 fn invalid_as_of(what: &str) -> Error {
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the moment of FOR SYSTEM_TIME AS OF {what}"))
+    Error::user(
+        SqlState::INVALID_PARAMETER_VALUE,
+        format!("the moment of FOR SYSTEM_TIME AS OF {what}"),
+    )
 }
 
 /// The error for a read before the retained history.
 pub(crate) fn snapshot_too_old(relation: &str, epoch: Epoch, first: Option<Epoch>) -> Error {
-    let time = |epoch: Epoch| timestamp_ms_to_datetime(epoch.millis() as i64).map_or_else(|| epoch.to_string(), |t| format!("{t} UTC"));
+    let time = |epoch: Epoch| {
+        timestamp_ms_to_datetime(epoch.millis() as i64)
+            .map_or_else(|| epoch.to_string(), |t| format!("{t} UTC"))
+    };
     // PostgreSQL's "snapshot too old".
-    let error = Error::user(SqlState("72000"), format!("\"{relation}\" can no longer be read as of {}", time(epoch)));
+    let error = Error::user(
+        SqlState("72000"),
+        format!("\"{relation}\" can no longer be read as of {}", time(epoch)),
+    );
     match first {
-        Some(first) => error.with_detail(format!("History is retained since {} (epoch {first}).", time(first))),
+        Some(first) => {
+            error.with_detail(format!("History is retained since {} (epoch {first}).", time(first)))
+        }
         None => error.with_detail("No history is retained."),
     }
     .with_hint("The server's setting time_travel_retention says how long superseded rows are kept.")
@@ -73,8 +85,12 @@ mod tests {
         let end = |millis: u64| Epoch(Epoch::from_millis(millis + 1).0 - 1);
         assert_eq!(of(lit(1_766_000_000_i64)).unwrap(), end(1_766_000_000_000));
         assert_eq!(of(lit(7_i32)).unwrap(), end(7000));
-        assert_eq!(of(lit(Epoch::from_millis(1_766_000_000_000).0 as i64)).unwrap(), Epoch::from_millis(1_766_000_000_000));
-        let time = ScalarValue::TimestampMicrosecond(Some(1_766_000_000_123_999), Some("+00:00".into()));
+        assert_eq!(
+            of(lit(Epoch::from_millis(1_766_000_000_000).0 as i64)).unwrap(),
+            Epoch::from_millis(1_766_000_000_000)
+        );
+        let time =
+            ScalarValue::TimestampMicrosecond(Some(1_766_000_000_123_999), Some("+00:00".into()));
         assert_eq!(of(lit(time)).unwrap(), end(1_766_000_000_123));
         assert!(of(lit(ScalarValue::Int64(None))).is_err());
         assert!(of(lit(-1_i64)).is_err());

@@ -27,7 +27,15 @@ impl AuditLog {
         self.note("statement", &by.user, &by.peer, by.protocol.name(), Some(shown), error);
     }
 
-    fn note(&self, event: &'static str, user: &str, peer: &str, protocol: &'static str, statement: Option<&str>, error: Option<&Error>) {
+    fn note(
+        &self,
+        event: &'static str,
+        user: &str,
+        peer: &str,
+        protocol: &'static str,
+        statement: Option<&str>,
+        error: Option<&Error>,
+    ) {
         let sqlstate = error.map_or("00000", |e| e.sqlstate().0);
         tracing::info!(target: "audit", event, user, peer, protocol, statement, sqlstate);
         let row = AuditRow {

@@ -72,7 +72,11 @@ impl ClientMemoryBudget {
             users.insert(user.to_owned(), Arc::downgrade(&held));
             held
         });
-        ClientMemoryAccount(Arc::new(AccountState { budget: self.clone(), held: AtomicUsize::new(0), of_user }))
+        ClientMemoryAccount(Arc::new(AccountState {
+            budget: self.clone(),
+            held: AtomicUsize::new(0),
+            of_user,
+        }))
     }
 
     /// Total bytes reserved.
@@ -103,7 +107,8 @@ impl ClientMemoryAccount {
         let AccountState { budget: ClientMemoryBudget(total), held, of_user } = &*self.0;
         let add = |to: &AtomicUsize| to.fetch_add(more, Ordering::Relaxed).saturating_add(more);
         let (own, of_user_now, all) = (add(held), add(of_user), add(&total.held));
-        let fits = own <= GUARANTEED_BYTES || all.saturating_add(own.max(of_user_now / 3)) <= total.limit;
+        let fits =
+            own <= GUARANTEED_BYTES || all.saturating_add(own.max(of_user_now / 3)) <= total.limit;
         if fits {
             total.shown.set(all as f64);
         } else {
@@ -155,16 +160,29 @@ impl MemoryCharge {
                 returned.await;
             }
         };
-        if clock::timeout(RESERVE_TIMEOUT, tries).await.is_some() { Ok(()) } else { Err(self.refused(bytes)) }
+        if clock::timeout(RESERVE_TIMEOUT, tries).await.is_some() {
+            Ok(())
+        } else {
+            Err(self.refused(bytes))
+        }
     }
 
     fn refused(&self, bytes: usize) -> Error {
         let total = &self.account.0.budget.0;
         let mib = |bytes: usize| bytes.div_ceil(1 << 20);
-        let message = format!("out of memory: could not reserve {} MiB more for this client", mib(bytes.saturating_sub(self.bytes)));
-        let (own, all) = (self.account.0.held.load(Ordering::Relaxed), total.held.load(Ordering::Relaxed));
+        let message = format!(
+            "out of memory: could not reserve {} MiB more for this client",
+            mib(bytes.saturating_sub(self.bytes))
+        );
+        let (own, all) =
+            (self.account.0.held.load(Ordering::Relaxed), total.held.load(Ordering::Relaxed));
         Error::new(ErrorKind::Unavailable, SqlState::OUT_OF_MEMORY, message)
-            .with_detail(format!("It holds {} MiB, all clients {} of {} MiB.", mib(own), mib(all), mib(total.limit)))
+            .with_detail(format!(
+                "It holds {} MiB, all clients {} of {} MiB.",
+                mib(own),
+                mib(all),
+                mib(total.limit)
+            ))
             .with_hint("Send less at a time, or raise memory_limit.")
     }
 }
@@ -206,7 +224,11 @@ mod tests {
                 (account, charge)
             })
             .collect();
-        assert!(greedy[0].1.bytes == 50 << 20 && greedy[1].1.bytes == 25 << 20, "{}", greedy[1].1.bytes);
+        assert!(
+            greedy[0].1.bytes == 50 << 20 && greedy[1].1.bytes == 25 << 20,
+            "{}",
+            greedy[1].1.bytes
+        );
         assert!(budget.held() <= 100 << 20);
         // Others get a little all the same, but not much.
         let small = budget.account("small");

@@ -30,13 +30,23 @@ struct FrontendCdcHost {
 
 impl FrontendCdcHost {
     async fn frontend(&self) -> Result<Frontend> {
-        let started = self.frontend.clone().wait_for(Option::is_some).await.ok().and_then(|frontend| frontend.clone());
+        let started = self
+            .frontend
+            .clone()
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|frontend| frontend.clone());
         started.ok_or_else(|| Error::unavailable("the node is stopping"))
     }
 }
 
 /// The offsets of a source that has a job of its own, at the last commit of a snapshot.
-pub(crate) async fn committed_offsets(mut snapshot: StoreSnapshot, catalog: &Catalog, source: ObjectId) -> Result<Offsets> {
+pub(crate) async fn committed_offsets(
+    mut snapshot: StoreSnapshot,
+    catalog: &Catalog,
+    source: ObjectId,
+) -> Result<Offsets> {
     let graph = catalog.jobs.get(&source.into()).map(|job| &job.graph);
     let table = graph.and_then(|graph| {
         graph.fragments.iter().find_map(|fragment| match fragment.head {
@@ -46,9 +56,18 @@ pub(crate) async fn committed_offsets(mut snapshot: StoreSnapshot, catalog: &Cat
     });
     let table = table.ok_or_else(|| Error::unavailable("the source is not in the catalog"))?;
     snapshot.register(table);
-    let (mut batches, mut offsets) = (snapshot.scan(table.id, snapshot.committed(table.id), ScanOptions::default()), Offsets::new());
+    let (mut batches, mut offsets) = (
+        snapshot.scan(table.id, snapshot.committed(table.id), ScanOptions::default()),
+        Offsets::new(),
+    );
     while let Some(batch) = batches.next().await.transpose()? {
-        let texts = |column: usize| batch.column(column).as_string::<i32>().iter().map(|text| text.unwrap_or_default().to_owned());
+        let texts = |column: usize| {
+            batch
+                .column(column)
+                .as_string::<i32>()
+                .iter()
+                .map(|text| text.unwrap_or_default().to_owned())
+        };
         offsets.extend(texts(0).zip(texts(1)));
     }
     Ok(offsets)
@@ -58,7 +77,8 @@ impl SourceCheckpoints for FrontendCdcHost {
     fn durable_offsets(&self) -> BoxFuture<'_, Result<Offsets>> {
         Box::pin(async move {
             let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
-            let is_table = point.catalog().relations.get(&self.source).is_some_and(|source| !source.is_cdc());
+            let is_table =
+                point.catalog().relations.get(&self.source).is_some_and(|source| !source.is_cdc());
             if is_table && point.catalog().staged.contains_key(&self.source) {
                 // A rollback would take its rows away.
                 return Ok(Offsets::new());
@@ -69,21 +89,34 @@ impl SourceCheckpoints for FrontendCdcHost {
 
     fn request_checkpoint(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.frontend().await?.coordinator().request(MetaRequest::RequestCheckpoint { job: self.source.into() }).await.map(drop)
+            self.frontend()
+                .await?
+                .coordinator()
+                .request(MetaRequest::RequestCheckpoint { job: self.source.into() })
+                .await
+                .map(drop)
         })
     }
 }
 
 impl CdcHost for FrontendCdcHost {
-    fn migrate(&self, table: Arc<Relation>, migration: TableMigration) -> BoxFuture<'_, Result<()>> {
+    fn migrate(
+        &self,
+        table: Arc<Relation>,
+        migration: TableMigration,
+    ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move { self.frontend().await?.migrate_cdc_table(table, migration).await })
     }
 
     fn execute_as_owner(&self, statement: String) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let frontend = self.frontend().await?;
-            let source =
-                frontend.catalog().relations.get(&self.source).cloned().ok_or_else(|| Error::cancelled("the source was dropped"))?;
+            let source = frontend
+                .catalog()
+                .relations
+                .get(&self.source)
+                .cloned()
+                .ok_or_else(|| Error::cancelled("the source was dropped"))?;
             let mut session = frontend.open(SessionOptions {
                 protocol: ClientProtocol::Http,
                 user: source.owner.clone(),
@@ -92,7 +125,10 @@ impl CdcHost for FrontendCdcHost {
                 settings: vec![("background_ddl".into(), "on".into())],
             })?;
             let running = spawn::task("statement of change data capture", async move {
-                let statement = session.parse(&statement)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
+                let statement = session
+                    .parse(&statement)?
+                    .pop()
+                    .ok_or_else(|| Error::internal("an empty statement"))?;
                 session.run(&statement).await.map(drop)
             });
             running.await.map_err(|e| Error::internal(format!("a statement ended: {e}")))?
@@ -103,23 +139,34 @@ impl CdcHost for FrontendCdcHost {
         Box::pin(async move {
             let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
             let marks = point.catalog().jobs.get(&table.into()).and_then(|job| {
-                job.graph
-                    .fragments
-                    .iter()
-                    .find_map(|fragment| if let FragmentHead::Cdc(node) = &fragment.head { job.graph.table(node.marks) } else { None })
+                job.graph.fragments.iter().find_map(|fragment| {
+                    if let FragmentHead::Cdc(node) = &fragment.head {
+                        job.graph.table(node.marks)
+                    } else {
+                        None
+                    }
+                })
             });
             let Some(marks) = marks else { return Ok(false) };
             let mut snapshot = point.snapshot().clone();
             snapshot.register(marks);
-            let key = marks.key_codec()?.encode(&[Arc::new(BinaryArray::from_iter_values([REJECTED_VALUE_MARK]))], 1)?;
-            Ok(snapshot.get(marks.id, snapshot.committed(marks.id), &key, None).await?.1.num_rows() > 0)
+            let key = marks
+                .key_codec()?
+                .encode(&[Arc::new(BinaryArray::from_iter_values([REJECTED_VALUE_MARK]))], 1)?;
+            Ok(snapshot.get(marks.id, snapshot.committed(marks.id), &key, None).await?.1.num_rows()
+                > 0)
         })
     }
 
     fn has_error_records(&self, table: ObjectId) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
-            let Some(errors) = point.catalog().jobs.get(&table.into()).and_then(|job| job.graph.table(job.graph.errors_table)) else {
+            let Some(errors) = point
+                .catalog()
+                .jobs
+                .get(&table.into())
+                .and_then(|job| job.graph.table(job.graph.errors_table))
+            else {
                 return Ok(false);
             };
             let mut snapshot = point.snapshot().clone();
@@ -131,13 +178,26 @@ impl CdcHost for FrontendCdcHost {
         })
     }
 
-    fn set_faults(&self, faults: Vec<(ObjectId, Option<RelationFault>)>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.frontend().await?.coordinator().change_catalog(CatalogChange::SetFaults(faults)).await })
+    fn set_faults(
+        &self,
+        faults: Vec<(ObjectId, Option<RelationFault>)>,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.frontend()
+                .await?
+                .coordinator()
+                .change_catalog(CatalogChange::SetFaults(faults))
+                .await
+        })
     }
 
     fn set_incomplete(&self, is_incomplete: bool) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.frontend().await?.coordinator().change_catalog(CatalogChange::SetIncomplete { source: self.source, is_incomplete }).await
+            self.frontend()
+                .await?
+                .coordinator()
+                .change_catalog(CatalogChange::SetIncomplete { source: self.source, is_incomplete })
+                .await
         })
     }
 }

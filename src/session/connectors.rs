@@ -36,7 +36,11 @@ pub struct ConnectorAuthorizer<'a> {
 
 impl ConnectorAuthorizer<'_> {
     /// The connector of a relation.
-    pub fn connector(&self, relation: &Relation, spec: &ConnectorSpec) -> Result<AuthorizedConnector> {
+    pub fn connector(
+        &self,
+        relation: &Relation,
+        spec: &ConnectorSpec,
+    ) -> Result<AuthorizedConnector> {
         self.altered(relation, spec, None)
     }
 
@@ -59,26 +63,54 @@ impl ConnectorAuthorizer<'_> {
     }
 
     /// Reveals the secrets of a connector whose owner may use them, and checks the files and stores that it then names.
-    pub(crate) fn resolve(&self, owner: &str, relation: ObjectId, spec: &ConnectorSpec) -> Result<AuthorizedConnector> {
+    pub(crate) fn resolve(
+        &self,
+        owner: &str,
+        relation: ObjectId,
+        spec: &ConnectorSpec,
+    ) -> Result<AuthorizedConnector> {
         let revealed = self.vault.reveal(spec, &self.catalog.secrets_of(relation))?;
         let redactor = Redactor::new(spec, &revealed);
-        redactor.result(self.access.authorize(spec, &revealed, ConnectorOwner::new(self.catalog, owner)))?;
-        Ok(AuthorizedConnector { spec: revealed, redactor, access: self.access.for_owner(ConnectorOwner::new(self.catalog, owner)) })
+        redactor.result(self.access.authorize(
+            spec,
+            &revealed,
+            ConnectorOwner::new(self.catalog, owner),
+        ))?;
+        Ok(AuthorizedConnector {
+            spec: revealed,
+            redactor,
+            access: self.access.for_owner(ConnectorOwner::new(self.catalog, owner)),
+        })
     }
 
     /// An endpoint for the model calls of a view or sink. The call may stand in a view that it reads, which has its own owner's privileges.
-    pub fn endpoint(&self, relation: &Relation, spec: &ConnectorSpec) -> Result<Arc<dyn ExternalFunction>> {
-        let check = |of: &Relation| ConnectorOwner::new(self.catalog, &of.owner).check_endpoint(spec);
-        if !self.catalog.staged.contains_key(&relation.id) && !self.calling_views(relation).into_iter().any(|view| check(view).is_ok()) {
+    pub fn endpoint(
+        &self,
+        relation: &Relation,
+        spec: &ConnectorSpec,
+    ) -> Result<Arc<dyn ExternalFunction>> {
+        let check =
+            |of: &Relation| ConnectorOwner::new(self.catalog, &of.owner).check_endpoint(spec);
+        if !self.catalog.staged.contains_key(&relation.id)
+            && !self.calling_views(relation).into_iter().any(|view| check(view).is_ok())
+        {
             check(relation)?;
         }
-        eddyline_connect::open_model(spec, &self.vault.reveal(spec, &self.catalog.secrets_of(relation.id))?)
+        eddyline_connect::open_model(
+            spec,
+            &self.vault.reveal(spec, &self.catalog.secrets_of(relation.id))?,
+        )
     }
 
     /// The views in a relation's query that may call a model, themselves or through a function.
     fn calling_views(&self, relation: &Relation) -> Vec<&Relation> {
-        let inputs =
-            |of: &Relation| of.depends_on.iter().filter_map(|id| self.catalog.relations.get(id)).map(Arc::as_ref).collect::<Vec<_>>();
+        let inputs = |of: &Relation| {
+            of.depends_on
+                .iter()
+                .filter_map(|id| self.catalog.relations.get(id))
+                .map(Arc::as_ref)
+                .collect::<Vec<_>>()
+        };
         let mut views = BTreeMap::new();
         let mut open = inputs(relation);
         while let Some(input) = open.pop() {
@@ -89,7 +121,12 @@ impl ConnectorAuthorizer<'_> {
         let calls = |of: &Relation| eddyline_sql::mentions_models(&of.definition);
         views
             .into_values()
-            .filter(|view| calls(view) || inputs(view).into_iter().any(|input| input.function.is_some() && calls(input)))
+            .filter(|view| {
+                calls(view)
+                    || inputs(view)
+                        .into_iter()
+                        .any(|input| input.function.is_some() && calls(input))
+            })
             .collect()
     }
 }
@@ -119,9 +156,14 @@ impl ClusterView for RedactedView {
         let catalog = self.view.catalog();
         let mut last = self.last.lock();
         last.take_if(|(known, _)| !Arc::ptr_eq(known, &catalog));
-        last.get_or_insert_with(|| (catalog.clone(), Arc::new(eddyline_sql::redacted_catalog(&self.view.with_current_names(&catalog)))))
-            .1
-            .clone()
+        last.get_or_insert_with(|| {
+            (
+                catalog.clone(),
+                Arc::new(eddyline_sql::redacted_catalog(&self.view.with_current_names(&catalog))),
+            )
+        })
+        .1
+        .clone()
     }
 
     fn replacements(&self) -> Vec<(Arc<Relation>, Arc<Job>)> {
@@ -133,7 +175,13 @@ impl ClusterView for RedactedView {
                 created_ms: new.created_ms,
                 ..Relation::clone(own.relations.get(&pending.old)?)
             };
-            Some((Arc::new(relation), Arc::new(Job { status: JobStatus::Creating, ..Job::clone(stored.jobs.get(&new.id.into())?) })))
+            Some((
+                Arc::new(relation),
+                Arc::new(Job {
+                    status: JobStatus::Creating,
+                    ..Job::clone(stored.jobs.get(&new.id.into())?)
+                }),
+            ))
         });
         shown.collect()
     }

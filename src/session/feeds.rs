@@ -49,7 +49,12 @@ impl FeedMetaClient for FeedMetaAdapter {
     }
 
     fn commit(&self, relation: ObjectId) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.0.request(MetaRequest::RequestCheckpoint { job: JobId::from(relation) }).await.map(drop) })
+        Box::pin(async move {
+            self.0
+                .request(MetaRequest::RequestCheckpoint { job: JobId::from(relation) })
+                .await
+                .map(drop)
+        })
     }
 }
 
@@ -61,21 +66,34 @@ impl Session {
         let catalog = self.frontend.catalog();
         // Its schema has another name in the catalog of all databases.
         let relation = catalog.relations.get(&relation.id).map_or(relation, Arc::as_ref);
-        if !catalog.has_privilege(self.user(), Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone())) {
-            let message = format!("permission denied for schema {}", split_schema(&relation.schema_name).1);
+        if !catalog.has_privilege(
+            self.user(),
+            Privilege::Usage,
+            &PrivilegeObject::Schema(relation.schema_name.clone()),
+        ) {
+            let message =
+                format!("permission denied for schema {}", split_schema(&relation.schema_name).1);
             return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message));
         }
         let of = relation.subscription.as_ref().and_then(|s| catalog.relations.get(&s.of));
         let relation = of.map_or(relation, |of| of.as_ref());
         if relation.table.is_none() || matches!(relation.kind, RelationKind::Index) {
-            let message = format!("cannot subscribe to {} \"{}\"", relation.kind.name(), relation.name);
-            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint("Subscribe to a table or a materialized view."));
+            let message =
+                format!("cannot subscribe to {} \"{}\"", relation.kind.name(), relation.name);
+            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, message)
+                .with_hint("Subscribe to a table or a materialized view."));
         }
         let user = self.user().to_owned();
         check(&self.frontend, &user, relation.id, &relation.name)?;
         let keeper = Arc::new(FeedMetaAdapter(self.frontend.coordinator().clone()));
         let follower = self.frontend.serving().feeds().follow(relation.id, from, keeper).await?;
-        Ok(ChangeFeed { follower, frontend: self.frontend.clone(), user, checked: catalog.version, named: Box::new(relation.clone()) })
+        Ok(ChangeFeed {
+            follower,
+            frontend: self.frontend.clone(),
+            user,
+            checked: catalog.version,
+            named: Box::new(relation.clone()),
+        })
     }
 
     /// The name under which a subscription keeps this user's cursor. A role that does not own the subscription has cursors of its own.
@@ -97,12 +115,18 @@ fn check(frontend: &Frontend, user: &str, relation: ObjectId, name: &str) -> Res
     {
         return Ok(());
     }
-    Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for relation {name}")))
+    Err(Error::user(
+        SqlState::INSUFFICIENT_PRIVILEGE,
+        format!("permission denied for relation {name}"),
+    ))
 }
 
 fn definition_tag(relation: &Relation) -> String {
     let mut hasher = DefaultHasher::new();
-    relation.columns.iter().for_each(|column| (&column.name, &column.data_type, column.hidden).hash(&mut hasher));
+    relation
+        .columns
+        .iter()
+        .for_each(|column| (&column.name, &column.data_type, column.hidden).hash(&mut hasher));
     format!("{}-{:x}", relation.id, hasher.finish())
 }
 
@@ -120,7 +144,10 @@ impl ChangeFeed {
     /// Why changes are missing, if the relation was stalled or had failed at the last health sample.
     pub fn warning(&self) -> Option<String> {
         let report = self.frontend.monitor().report();
-        let problem = report.get(&self.follower.relation())?.problem().filter(|problem| problem.reason.status > HealthStatus::Lagging)?;
+        let problem = report
+            .get(&self.follower.relation())?
+            .problem()
+            .filter(|problem| problem.reason.status > HealthStatus::Lagging)?;
         Some(problem.cause(&self.frontend.catalog(), &self.user))
     }
 
@@ -132,9 +159,15 @@ impl ChangeFeed {
     /// Returns whether the tag has changed.
     pub fn refresh_definition(&mut self) -> bool {
         let catalog = self.frontend.catalog();
-        let mut relations = catalog.relations.get(&self.named.id).into_iter().chain(catalog.relations.values());
-        let current = relations.find(|other| other.name == self.named.name && other.schema_name == self.named.schema_name);
-        let Some(changed) = current.filter(|current| definition_tag(current) != self.definition()) else { return false };
+        let mut relations =
+            catalog.relations.get(&self.named.id).into_iter().chain(catalog.relations.values());
+        let current = relations.find(|other| {
+            other.name == self.named.name && other.schema_name == self.named.schema_name
+        });
+        let Some(changed) = current.filter(|current| definition_tag(current) != self.definition())
+        else {
+            return false;
+        };
         *self.named = Relation::clone(changed);
         true
     }
@@ -159,7 +192,12 @@ impl ChangeFeed {
                 return event;
             }
             if end.millis() <= clock::unix_millis() && self.newest()? < end {
-                self.frontend.coordinator().request(MetaRequest::RequestCheckpoint { job: self.follower.relation().into() }).await?;
+                self.frontend
+                    .coordinator()
+                    .request(MetaRequest::RequestCheckpoint {
+                        job: self.follower.relation().into(),
+                    })
+                    .await?;
             }
         }
     }

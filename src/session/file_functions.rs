@@ -32,10 +32,16 @@ impl FileSchemas {
         // A time may differ in each binding, so it selects rows but not columns.
         let mut files = files.clone();
         files.options.remove("as_of");
-        let found = self.known.iter().take(self.fresh.unwrap_or(usize::MAX)).find(|(spec, _)| *spec == files);
+        let found = self
+            .known
+            .iter()
+            .take(self.fresh.unwrap_or(usize::MAX))
+            .find(|(spec, _)| *spec == files);
         found.map(|(_, schema)| schema).ok_or_else(|| {
-            *self.missed.lock() = self.fresh.filter(|count| *count < MAX_SCHEMAS).map(|_| files.clone());
-            Error::unsupported("the columns of files cannot be inferred here").with_hint("Declare them: read_csv(...) AS t (id int, ...).")
+            *self.missed.lock() =
+                self.fresh.filter(|count| *count < MAX_SCHEMAS).map(|_| files.clone());
+            Error::unsupported("the columns of files cannot be inferred here")
+                .with_hint("Declare them: read_csv(...) AS t (id int, ...).")
         })
     }
 
@@ -52,7 +58,10 @@ impl Session {
     }
 
     /// A source's schema and the name of its encoding.
-    pub(crate) async fn infer_schema(&self, spec: &ConnectorSpec) -> Result<(InferredSchema, String)> {
+    pub(crate) async fn infer_schema(
+        &self,
+        spec: &ConnectorSpec,
+    ) -> Result<(InferredSchema, String)> {
         let AuthorizedConnector { spec, redactor, access } = self.own_connector(spec)?;
         redactor.result(Box::pin(eddyline_connect::infer_schema(&spec, &access)).await)
     }
@@ -74,14 +83,16 @@ impl Session {
 
     pub(crate) fn iceberg_table(&self, connector: AuthorizedConnector) -> Arc<dyn TableSource> {
         let schema = eddyline_protocol::catalog::schema_of(&connector.spec.columns);
-        let (shared, memory_bytes) = (Arc::new((connector, self.files.snapshots.clone())), self.file_memory_bytes());
+        let (shared, memory_bytes) =
+            (Arc::new((connector, self.files.snapshots.clone())), self.file_memory_bytes());
         let open = move |scan, time: eddyline_env::clock::StatementTime| {
             let (redactor, shared) = (shared.0.redactor.clone(), shared.clone());
             let rows = async move {
                 let (AuthorizedConnector { spec, access, .. }, snapshots) = &*shared;
                 let mut loaded = snapshots.lock().await;
                 loaded.retain(|(statement, ..)| *statement == time.statement);
-                let table = match loaded.iter().find(|(_, known, _)| known.options == spec.options) {
+                let table = match loaded.iter().find(|(_, known, _)| known.options == spec.options)
+                {
                     Some((.., table)) => table.clone(),
                     None => Arc::new(IcebergQuery::open(spec, access).await?),
                 };
@@ -94,7 +105,11 @@ impl Session {
     }
 
     /// A table that lists and reads the files for each scan.
-    pub(crate) fn file_table(&self, files: &ConnectorSpec, columns: &[ColumnDef]) -> Result<Arc<dyn TableSource>> {
+    pub(crate) fn file_table(
+        &self,
+        files: &ConnectorSpec,
+        columns: &[ColumnDef],
+    ) -> Result<Arc<dyn TableSource>> {
         let mut spec = ConnectorSpec { columns: columns.to_vec(), ..files.clone() };
         if files.columns.is_empty() {
             self.files.get(files)?.configure(&mut spec);
@@ -104,8 +119,11 @@ impl Session {
         }
         let (connector, frontend) = (Arc::new(self.own_connector(&spec)?), self.frontend.clone());
         let open = move || {
-            let (connector, spec, frontend) = (connector.clone(), connector.spec.clone(), frontend.clone());
-            let rows = async move { FileSnapshot::list(&spec, &frontend.limits().access).await.map(FileSnapshot::rows) };
+            let (connector, spec, frontend) =
+                (connector.clone(), connector.spec.clone(), frontend.clone());
+            let rows = async move {
+                FileSnapshot::list(&spec, &frontend.limits().access).await.map(FileSnapshot::rows)
+            };
             rows.try_flatten_stream().map(move |batch| connector.redactor.result(batch)).boxed()
         };
         stream_table(eddyline_protocol::catalog::schema_of(columns), Box::new(open))
@@ -114,6 +132,7 @@ impl Session {
 
 /// What inference has decided besides the columns.
 pub fn inference_notices(schema: &InferredSchema) -> Vec<Notice> {
-    let options = (!schema.options.is_empty()).then(|| format!("detected {}", schema.option_list()));
+    let options =
+        (!schema.options.is_empty()).then(|| format!("detected {}", schema.option_list()));
     options.iter().chain(&schema.notes).map(Notice::notice).collect()
 }

@@ -21,7 +21,9 @@ use eddyline_protocol::control::{DmlSink, StatsByJob};
 use eddyline_protocol::{Catalog, Frontiers};
 use eddyline_serving::health::HealthMonitor;
 use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
-use eddyline_serving::system::{ActivityTimes, AuditRow, SessionRow, StatementStatistics, SystemState};
+use eddyline_serving::system::{
+    ActivityTimes, AuditRow, SessionRow, StatementStatistics, SystemState,
+};
 use eddyline_serving::{CancelReason, ClusterView, LockGuard, ServingConfig, ServingEngine};
 use eddyline_store::Store;
 use eddyline_types::{JobId, NodeId, ObjectId, Result};
@@ -201,7 +203,8 @@ impl Frontend {
             statements: StatementStatistics::default(),
         });
         let serving = ServingEngine::new(parts.store, view, system.clone(), config)?;
-        let (limits, coordinator, dml, vault) = (parts.limits, parts.coordinator, parts.dml, parts.vault);
+        let (limits, coordinator, dml, vault) =
+            (parts.limits, parts.coordinator, parts.dml, parts.vault);
         let sequence_cache = Arc::new(SequenceCache::new(coordinator.clone()));
         let budget = ClientMemoryBudget::new(limits.client_memory_bytes);
         let inner = FrontendInner {
@@ -232,7 +235,9 @@ impl Frontend {
 
     pub(crate) fn initial_variables(&self, options: &SessionOptions) -> Result<SessionVariables> {
         const MAX_USERS: usize = 64;
-        let build = || SessionVariables::new(&options.user, &self.limits().session_defaults, &options.settings);
+        let build = || {
+            SessionVariables::new(&options.user, &self.limits().session_defaults, &options.settings)
+        };
         if !options.settings.is_empty() {
             return build();
         }
@@ -362,7 +367,10 @@ impl Frontend {
     /// The known reason, if any, why a job is not running or not committing.
     pub(crate) fn last_error(&self, job: JobId, user: &str) -> Option<String> {
         let domain = self.inner.system.domains().into_iter().find(|d| d.jobs.contains(&job))?;
-        domain.last_error_for(&self.catalog(), user).filter(|_| domain.phase != "running").map(str::to_owned)
+        domain
+            .last_error_for(&self.catalog(), user)
+            .filter(|_| domain.phase != "running")
+            .map(str::to_owned)
     }
 
     /// Whether a user may see why the jobs of some relations failed. Any job in one of their domains may be the cause.
@@ -373,8 +381,16 @@ impl Frontend {
             .filter(|id| catalog.relations.get(id).is_some_and(|r| r.spec.is_some() || r.has_job()))
             .map(|id| (*id).into())
             .collect();
-        let domains = self.inner.system.domains().into_iter().filter(|domain| domain.jobs.iter().any(|job| own.contains(job)));
-        domains.flat_map(|domain| domain.jobs).chain(own.iter().copied()).all(|job| catalog.may_see_failure(user, job.into()))
+        let domains = self
+            .inner
+            .system
+            .domains()
+            .into_iter()
+            .filter(|domain| domain.jobs.iter().any(|job| own.contains(job)));
+        domains
+            .flat_map(|domain| domain.jobs)
+            .chain(own.iter().copied())
+            .all(|job| catalog.may_see_failure(user, job.into()))
     }
 
     pub(crate) fn coordinator(&self) -> &Arc<dyn MetaClient> {
@@ -495,11 +511,15 @@ impl SystemState for FrontendSystemState {
         self.system.version()
     }
 
-    fn store_stats(&self) -> futures::future::BoxFuture<'_, Vec<(NodeId, eddyline_store::StoreStats)>> {
+    fn store_stats(
+        &self,
+    ) -> futures::future::BoxFuture<'_, Vec<(NodeId, eddyline_store::StoreStats)>> {
         self.system.store_stats()
     }
 
-    fn backups(&self) -> futures::future::BoxFuture<'_, Result<Vec<eddyline_store::backup::BackupInfo>>> {
+    fn backups(
+        &self,
+    ) -> futures::future::BoxFuture<'_, Result<Vec<eddyline_store::backup::BackupInfo>>> {
         self.system.backups()
     }
 
@@ -519,7 +539,10 @@ impl SystemState for FrontendSystemState {
         self.system.meta_lost_at()
     }
 
-    fn freshness_target(&self, relation: &Arc<eddyline_protocol::Relation>) -> Option<std::time::Duration> {
+    fn freshness_target(
+        &self,
+        relation: &Arc<eddyline_protocol::Relation>,
+    ) -> Option<std::time::Duration> {
         self.targets.of(relation)
     }
 

@@ -34,9 +34,9 @@ impl FreshnessTargets {
             return eddyline_connect::freshness_target(spec);
         }
         let mut known = self.0.lock();
-        if let Some((_, target)) =
-            known.get(&relation.id).filter(|(parsed, _)| parsed.upgrade().is_some_and(|parsed| parsed.definition == relation.definition))
-        {
+        if let Some((_, target)) = known.get(&relation.id).filter(|(parsed, _)| {
+            parsed.upgrade().is_some_and(|parsed| parsed.definition == relation.definition)
+        }) {
             return *target;
         }
         if known.len() == known.capacity() {
@@ -56,9 +56,14 @@ impl Frontend {
             let start = clock::now();
             {
                 let catalog = self.catalog();
-                self.monitor().record(&catalog, system, health::evaluate(&catalog, &self.frontiers(), system));
+                self.monitor().record(
+                    &catalog,
+                    system,
+                    health::evaluate(&catalog, &self.frontiers(), system),
+                );
             }
-            clock::sleep((start.elapsed() * 500).clamp(SAMPLE_INTERVALS[0], SAMPLE_INTERVALS[1])).await;
+            clock::sleep((start.elapsed() * 500).clamp(SAMPLE_INTERVALS[0], SAMPLE_INTERVALS[1]))
+                .await;
         }
     }
 
@@ -66,7 +71,9 @@ impl Frontend {
     pub async fn health(&self) -> Arc<HealthReport> {
         let mut last = self.health_cache().0.lock().await;
         let catalog = self.catalog();
-        if let Some((.., report)) = last.as_ref().filter(|(at, version, _)| at.elapsed() < REPORT_LIFETIME && *version == catalog.version) {
+        if let Some((.., report)) = last.as_ref().filter(|(at, version, _)| {
+            at.elapsed() < REPORT_LIFETIME && *version == catalog.version
+        }) {
             return report.clone();
         }
         let system = self.refreshed_system().await;
@@ -77,15 +84,34 @@ impl Frontend {
 }
 
 /// Fails if a relation is, or may be, further behind than `limit_ms`.
-pub(crate) async fn check_staleness(session: &Session, reads: &[ObjectId], limit_ms: u64) -> Result<()> {
+pub(crate) async fn check_staleness(
+    session: &Session,
+    reads: &[ObjectId],
+    limit_ms: u64,
+) -> Result<()> {
     let report = session.frontend.health().await;
     let catalog = session.frontend.catalog();
     // A stale index is not used.
-    let relations = reads.iter().filter_map(|id| catalog.relations.get(id)).filter(|relation| relation.index.is_none());
-    for (relation, health) in relations.filter_map(|relation| Some((relation, report.get(&relation.id)?))) {
-        if let Some(worst) = health.worst.as_ref().filter(|_| health.lag_ms > limit_ms || health.is_lower_bound) {
-            let lag = if health.is_lower_bound { "an unknown time".to_owned() } else { format!("{} ms", health.lag_ms) };
-            let message = format!("{} \"{}\" is behind by {lag}, and max_staleness is {limit_ms} ms", relation.kind.name(), relation.name);
+    let relations = reads
+        .iter()
+        .filter_map(|id| catalog.relations.get(id))
+        .filter(|relation| relation.index.is_none());
+    for (relation, health) in
+        relations.filter_map(|relation| Some((relation, report.get(&relation.id)?)))
+    {
+        if let Some(worst) =
+            health.worst.as_ref().filter(|_| health.lag_ms > limit_ms || health.is_lower_bound)
+        {
+            let lag = if health.is_lower_bound {
+                "an unknown time".to_owned()
+            } else {
+                format!("{} ms", health.lag_ms)
+            };
+            let message = format!(
+                "{} \"{}\" is behind by {lag}, and max_staleness is {limit_ms} ms",
+                relation.kind.name(),
+                relation.name
+            );
             return Err(Error::user(SNAPSHOT_TOO_OLD, message)
                 .with_detail(worst.cause(&catalog, session.user()))
                 .with_hint(worst.reason.remedy));

@@ -71,7 +71,9 @@ pub use eddyline_sql::upgrade::migrated_catalog;
 pub use eddyline_sql::{parse, redacted_definition, unparsed_without_secrets, without_secrets};
 pub use feeds::ChangeFeed;
 pub use file_functions::inference_notices;
-pub use frontend::{ClientProtocol, DATABASE, Frontend, FrontendLimits, FrontendParts, SessionInfo, SessionOptions};
+pub use frontend::{
+    ClientProtocol, DATABASE, Frontend, FrontendLimits, FrontendParts, SessionInfo, SessionOptions,
+};
 pub use login::LoginCredentials;
 pub use login_throttle::LoginPermit;
 pub use meta::{RaftMetaClient, RunningConnectors};

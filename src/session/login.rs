@@ -38,8 +38,8 @@ pub(crate) struct LoginState {
 
 impl LoginState {
     pub fn new() -> Result<Self> {
-        let key =
-            hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).map_err(|_| Error::internal("reading random numbers failed"))?;
+        let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
+            .map_err(|_| Error::internal("reading random numbers failed"))?;
         Ok(LoginState { key, verified: Mutex::default(), throttle: LoginThrottle::default() })
     }
 }
@@ -54,7 +54,8 @@ impl Frontend {
     pub async fn set_first_password(&self, password: &str) -> Result<()> {
         let verifier = Some(ScramVerifier::of(password)?.to_string());
         let options = RoleOptions { only_first: true, ..RoleOptions::default() };
-        let change = CatalogChange::SetRole { name: ROOT.to_owned(), verifier, replace: true, options };
+        let change =
+            CatalogChange::SetRole { name: ROOT.to_owned(), verifier, replace: true, options };
         self.coordinator().change_catalog(change).await
     }
 
@@ -77,22 +78,35 @@ impl Frontend {
 
     /// A user's verifier, or an indistinguishable mock that matches no password.
     fn verifier(&self, catalog: &Catalog, user: &str) -> ScramVerifier {
-        let valid = |role: &&RoleDef| role.valid_until_ms.is_none_or(|end| clock::unix_millis() < end);
-        let known = catalog.roles.get(user).filter(valid).and_then(|role| ScramVerifier::parse(role.verifier.as_deref()?));
-        known.unwrap_or_else(|| ScramVerifier::mock(user, &self.vault().sign("users who do not exist")))
+        let valid =
+            |role: &&RoleDef| role.valid_until_ms.is_none_or(|end| clock::unix_millis() < end);
+        let known = catalog
+            .roles
+            .get(user)
+            .filter(valid)
+            .and_then(|role| ScramVerifier::parse(role.verifier.as_deref()?));
+        known.unwrap_or_else(|| {
+            ScramVerifier::mock(user, &self.vault().sign("users who do not exist"))
+        })
     }
 
     /// Whether a user may log in and connect to a database.
     pub fn check_login(&self, user: &str, database: &str) -> Result<()> {
         let catalog = self.catalog();
         if catalog.roles.get(user).is_some_and(|role| role.cannot_login) {
-            return Err(Error::user(SqlState("28000"), format!("role \"{user}\" is not permitted to log in")));
+            return Err(Error::user(
+                SqlState("28000"),
+                format!("role \"{user}\" is not permitted to log in"),
+            ));
         }
         if catalog.has_privilege(user, Privilege::Connect, &catalog.database_object(database)) {
             return Ok(());
         }
-        Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for database \"{database}\""))
-            .with_detail("User does not have CONNECT privilege."))
+        Err(Error::user(
+            SqlState::INSUFFICIENT_PRIVILEGE,
+            format!("permission denied for database \"{database}\""),
+        )
+        .with_detail("User does not have CONNECT privilege."))
     }
 
     /// Waits until the throttle allows an attempt from this address.
@@ -111,13 +125,22 @@ impl Frontend {
     }
 
     /// Authenticates a request and returns the user name.
-    pub async fn user_of(&self, credentials: Option<LoginCredentials>, peer: IpAddr) -> Result<String> {
+    pub async fn user_of(
+        &self,
+        credentials: Option<LoginCredentials>,
+        peer: IpAddr,
+    ) -> Result<String> {
         let catalog = self.catalog();
         if !catalog.requires_authentication() {
             return Ok(ROOT.to_owned());
         }
         let (user, password) = match credentials {
-            None => return Err(Error::user(SqlState("28000"), "authentication required: send a user name and password, or a token")),
+            None => {
+                return Err(Error::user(
+                    SqlState("28000"),
+                    "authentication required: send a user name and password, or a token",
+                ));
+            }
             Some(LoginCredentials::Password(user, password)) => (user, password),
             Some(LoginCredentials::Token(token)) => {
                 if let Some(user) = tokens::user_of(&catalog, &token) {
@@ -131,7 +154,9 @@ impl Frontend {
         let (logins, verifier) = (self.logins(), self.verifier(&catalog, &user));
         let fitted = verifier.to_string();
         let known = logins.verified.lock().get(&user).cloned();
-        if known.is_some_and(|(of, tag)| of == fitted && hmac::verify(&logins.key, password.as_bytes(), tag.as_ref()).is_ok()) {
+        if known.is_some_and(|(of, tag)| {
+            of == fitted && hmac::verify(&logins.key, password.as_bytes(), tag.as_ref()).is_ok()
+        }) {
             return Ok(user);
         }
         let _turn = self.login_permit(peer).await;

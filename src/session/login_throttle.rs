@@ -62,7 +62,8 @@ impl LoginThrottle {
                 places.retain(|_, p| p.newest.elapsed() < FAILURE_TTL);
             }
             if places.len() < MAX_PEERS || places.contains_key(&place(peer)) {
-                let new = || PeerFailures { failures: 0, newest: clock::now(), turn: Arc::default() };
+                let new =
+                    || PeerFailures { failures: 0, newest: clock::now(), turn: Arc::default() };
                 let known = places.entry(place(peer)).or_insert_with(new);
                 if known.newest.elapsed() >= FAILURE_TTL {
                     known.failures = 0;
@@ -82,14 +83,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failed_logins_are_throttled_to_two_per_second() {
         let guesses = LoginThrottle::default();
-        let (guesser, other) = (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)), IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2)));
+        let (guesser, other) =
+            (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)), IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2)));
         for _ in 0..THROTTLE_THRESHOLD {
             assert!(guesses.turn(guesser).await.0.is_none());
             guesses.failed(guesser).await;
         }
         let first = guesses.turn(guesser).await;
         assert!(first.0.is_some());
-        assert!(tokio::time::timeout(Duration::from_secs(5), guesses.turn(guesser)).await.is_err(), "one at a time");
+        assert!(
+            tokio::time::timeout(Duration::from_secs(5), guesses.turn(guesser)).await.is_err(),
+            "one at a time"
+        );
         assert!(guesses.turn(other).await.0.is_none(), "others do not wait");
         drop(first);
         assert!(guesses.turn(guesser).await.0.is_some());

@@ -64,7 +64,9 @@ impl MetaClient for RaftMetaClient {
     async fn request(&self, request: MetaRequest) -> Result<MetaReply> {
         let has_new_options = match &request {
             MetaRequest::Catalog { change } => alters_connector(change),
-            MetaRequest::CloseGate { changes, .. } => changes.iter().flatten().any(alters_connector),
+            MetaRequest::CloseGate { changes, .. } => {
+                changes.iter().flatten().any(alters_connector)
+            }
             _ => false,
         };
         let reply = self.meta.request(request).await?;
@@ -120,7 +122,12 @@ impl MetaClient for RaftMetaClient {
         let mut frontiers = self.meta.watch_frontiers();
         loop {
             match frontiers.borrow_and_update().jobs.get(&job) {
-                None => return Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently")),
+                None => {
+                    return Err(Error::user(
+                        SqlState::UNDEFINED_TABLE,
+                        "the table was dropped concurrently",
+                    ));
+                }
                 // It may have been committed before the rollback.
                 Some(frontier) if frontier.generation != generation => break,
                 Some(frontier) if frontier.collected >= epoch => return Ok(()),
@@ -128,14 +135,20 @@ impl MetaClient for RaftMetaClient {
             }
             // Bounded by the caller's deadline; the sender lives as long as meta does.
             if frontiers.changed().await.is_err() {
-                return Err(Error::new(ErrorKind::Unavailable, SqlState::ADMIN_SHUTDOWN, "the server is shutting down"));
+                return Err(Error::new(
+                    ErrorKind::Unavailable,
+                    SqlState::ADMIN_SHUTDOWN,
+                    "the server is shutting down",
+                ));
             }
         }
         self.wait_committed(job, generation, epoch).await
     }
 
     async fn wait_committed(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()> {
-        if self.meta.frontiers().jobs.get(&job).is_some_and(|frontier| frontier.generation == generation && frontier.committed >= epoch) {
+        if self.meta.frontiers().jobs.get(&job).is_some_and(|frontier| {
+            frontier.generation == generation && frontier.committed >= epoch
+        }) {
             return Ok(());
         }
         self.meta.wait_committed(job, generation, epoch, self.wait).await

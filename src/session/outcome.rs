@@ -22,9 +22,14 @@ fn padded_width(field: &Field) -> Option<i32> {
 
 /// `char(n)` is stored and computed without its padding. Clients get it.
 fn padded(batch: RecordBatch) -> Result<RecordBatch> {
-    let columns = batch.columns().iter().zip(batch.schema_ref().fields()).map(|(column, field)| match padded_width(field) {
-        Some(width) => functions::evaluate("rpad", vec![column.clone(), Arc::new(Int32Array::from(vec![width]))]),
-        None => Ok(column.clone()),
+    let columns = batch.columns().iter().zip(batch.schema_ref().fields()).map(|(column, field)| {
+        match padded_width(field) {
+            Some(width) => functions::evaluate(
+                "rpad",
+                vec![column.clone(), Arc::new(Int32Array::from(vec![width]))],
+            ),
+            None => Ok(column.clone()),
+        }
     });
     Ok(RecordBatch::try_new(batch.schema(), columns.collect::<Result<_>>()?)?)
 }
@@ -70,7 +75,11 @@ impl StatementOutcome {
 
     /// A result of one batch.
     pub fn batch(tag: CommandTag, batch: RecordBatch) -> Self {
-        StatementOutcome::rows(tag, batch.schema(), futures::stream::once(async move { Ok(batch) }).boxed())
+        StatementOutcome::rows(
+            tag,
+            batch.schema(),
+            futures::stream::once(async move { Ok(batch) }).boxed(),
+        )
     }
 
     /// With notices.
@@ -94,16 +103,26 @@ impl StatementOutcome {
     }
 
     /// Counts its rows for a call, and keeps that and a guard alive until they have ended.
-    pub(crate) fn guarded_by<T: Send + 'static>(mut self, guard: T, mut call: StatementCall) -> Self {
+    pub(crate) fn guarded_by<T: Send + 'static>(
+        mut self,
+        guard: T,
+        mut call: StatementCall,
+    ) -> Self {
         if self.schema.is_none() {
             call.rows = Some(self.tag.count(0));
             return self;
         }
-        let rows = futures::stream::unfold((self.rows, guard, call), |(mut rows, guard, mut call)| async move {
-            let next = rows.next().await?;
-            call.rows = call.rows.zip(next.as_ref().ok()).map(|(count, batch)| count + batch.num_rows() as u64);
-            Some((next, (rows, guard, call)))
-        });
+        let rows = futures::stream::unfold(
+            (self.rows, guard, call),
+            |(mut rows, guard, mut call)| async move {
+                let next = rows.next().await?;
+                call.rows = call
+                    .rows
+                    .zip(next.as_ref().ok())
+                    .map(|(count, batch)| count + batch.num_rows() as u64);
+                Some((next, (rows, guard, call)))
+            },
+        );
         self.rows = rows.boxed();
         self
     }
@@ -127,7 +146,9 @@ impl CommandTag {
     pub fn text(&self, sent: u64) -> String {
         match self {
             CommandTag::Plain(text) => text.clone(),
-            CommandTag::Rows(command @ ("SELECT" | "FETCH" | "COPY")) => format!("{command} {sent}"),
+            CommandTag::Rows(command @ ("SELECT" | "FETCH" | "COPY")) => {
+                format!("{command} {sent}")
+            }
             CommandTag::Rows(command) => (*command).to_owned(),
             CommandTag::Affected("INSERT", rows) => format!("INSERT 0 {rows}"),
             CommandTag::Affected(command, rows) => format!("{command} {rows}"),
@@ -194,8 +215,14 @@ mod tests {
         let guard = std::sync::Arc::new(());
         let batch = RecordBatch::new_empty(std::sync::Arc::new(arrow::datatypes::Schema::empty()));
         let shape = crate::plan_cache::shape::of("SELECT", false);
-        let call = eddyline_serving::system::StatementStatistics::default().call("", "", &shape, eddyline_env::clock::now());
-        let outcome = StatementOutcome::batch(CommandTag::Rows("SELECT"), batch).guarded_by(guard.clone(), call);
+        let call = eddyline_serving::system::StatementStatistics::default().call(
+            "",
+            "",
+            &shape,
+            eddyline_env::clock::now(),
+        );
+        let outcome = StatementOutcome::batch(CommandTag::Rows("SELECT"), batch)
+            .guarded_by(guard.clone(), call);
         assert_eq!(std::sync::Arc::strong_count(&guard), 2);
         let mut rows = outcome.rows;
         while rows.next().await.is_some() {}

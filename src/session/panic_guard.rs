@@ -13,13 +13,19 @@ pub(crate) fn contained<T>(protocol: &'static str, work: impl FnOnce() -> Result
 }
 
 /// Catches a panic in a future.
-pub(crate) async fn contained_future<T>(protocol: &'static str, work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(crate) async fn contained_future<T>(
+    protocol: &'static str,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| Err(bug(protocol, panic)))
 }
 
 /// Catches a panic in a row stream, and ends the stream.
 pub(crate) fn contained_rows(protocol: &'static str, rows: RowStream) -> RowStream {
-    AssertUnwindSafe(rows).catch_unwind().map(move |next| next.unwrap_or_else(|panic| Err(bug(protocol, panic)))).boxed()
+    AssertUnwindSafe(rows)
+        .catch_unwind()
+        .map(move |next| next.unwrap_or_else(|panic| Err(bug(protocol, panic))))
+        .boxed()
 }
 
 fn bug(protocol: &'static str, panic: Box<dyn Any + Send>) -> Error {

@@ -34,21 +34,35 @@ impl Session {
     /// The same without any effect on the session.
     pub(crate) fn parse_quietly(&self, sql: &str) -> Result<Vec<SessionStatement>> {
         let mut room = self.account.charge();
-        let work = || eddyline_sql::parse_within(sql, |bytes| if sql.len() > LONG_TEXT { room.resize(bytes) } else { Ok(()) });
+        let work = || {
+            eddyline_sql::parse_within(sql, |bytes| {
+                if sql.len() > LONG_TEXT { room.resize(bytes) } else { Ok(()) }
+            })
+        };
         let parse = || budget::measured(|| contained(self.protocol(), work));
-        let (parsed, bytes) = if sql.len() > LONG_TEXT { spawn::heavy(sql.len() > LARGE_TEXT, parse) } else { parse() };
+        let (parsed, bytes) = if sql.len() > LONG_TEXT {
+            spawn::heavy(sql.len() > LARGE_TEXT, parse)
+        } else {
+            parse()
+        };
         let held = room.resize(bytes.max(sql.len())).map(|()| Arc::new(room));
         let (parsed, held) = (parsed?, held?);
         Ok(parsed.into_iter().map(|parsed| SessionStatement::held(parsed, &held)).collect())
     }
 
     /// One attempt of [`Session::prepare`], without any effect on the session.
-    pub(crate) fn bind(&self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<PreparedStatement> {
+    pub(crate) fn bind(
+        &self,
+        statement: &SessionStatement,
+        hints: &[Option<DataType>],
+    ) -> Result<PreparedStatement> {
         let is_long = statement.text().len() > LONG_TEXT;
         let bind = || {
             let mut room = self.account.charge();
             room.resize(if is_long { eddyline_sql::weight(statement.parsed()) } else { 0 })?;
-            let (prepared, bytes) = budget::measured(|| contained(self.protocol(), || BindEnvironment::of(self).prepare(statement, hints)));
+            let (prepared, bytes) = budget::measured(|| {
+                contained(self.protocol(), || BindEnvironment::of(self).prepare(statement, hints))
+            });
             room.resize(bytes)?;
             prepared.map(|prepared| prepared.held(room))
         };
@@ -57,10 +71,16 @@ impl Session {
 
     /// Binds a statement: types of its parameters and of its result. `hints`: types that the client declared for `$1`, `$2`, ... (`None`: not told).
     /// An error inside a transaction block fails the block.
-    pub async fn prepare(&mut self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<Arc<PreparedStatement>> {
+    pub async fn prepare(
+        &mut self,
+        statement: &SessionStatement,
+        hints: &[Option<DataType>],
+    ) -> Result<Arc<PreparedStatement>> {
         let cancel = self.entry.start_unbound(statement.text(), &self.transaction);
-        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-        let prepared = self.plan(statement, hints, &cancel).await.inspect(|_| self.entry.set_bound());
+        let _deadline =
+            StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+        let prepared =
+            self.plan(statement, hints, &cancel).await.inspect(|_| self.entry.set_bound());
         self.entry.finish(&self.transaction);
         prepared
     }
@@ -75,13 +95,17 @@ impl Session {
         self.files.fresh = Some(0);
         let mut prepared = self.bind(statement, hints);
         // Another frontend may have made it a moment ago.
-        if prepared.as_ref().is_err_and(|e| e.sqlstate() == SqlState::UNDEFINED_TABLE || e.sqlstate() == SqlState::UNDEFINED_COLUMN)
-            && self.frontend.coordinator().catch_up().await
+        if prepared.as_ref().is_err_and(|e| {
+            e.sqlstate() == SqlState::UNDEFINED_TABLE || e.sqlstate() == SqlState::UNDEFINED_COLUMN
+        }) && self.frontend.coordinator().catch_up().await
         {
             prepared = self.bind(statement, hints);
         }
         while let Some(files) = self.files.take_missed() {
-            prepared = cancel.race(self.sample_files(files)).await.and_then(|()| self.bind(statement, hints));
+            prepared = cancel
+                .race(self.sample_files(files))
+                .await
+                .and_then(|()| self.bind(statement, hints));
         }
         self.files.fresh = None;
         if let Some(first) = prepared.as_ref().ok().filter(|first| !first.unsampled.is_empty()) {

@@ -11,9 +11,12 @@ use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::system::{
-    CatalogReader, ScalarUDF, SessionFunctionContext, StatementShape, SystemSchemas, TableFunction, TableSource,
+    CatalogReader, ScalarUDF, SessionFunctionContext, StatementShape, SystemSchemas, TableFunction,
+    TableSource,
 };
-use eddyline_sql::statement::{BindContext, BoundStatement, DdlStep, DmlKind, FeedDestination, ParsedStatement, SystemTables};
+use eddyline_sql::statement::{
+    BindContext, BoundStatement, DdlStep, DmlKind, FeedDestination, ParsedStatement, SystemTables,
+};
 use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
@@ -71,7 +74,10 @@ impl PreparedStatement {
 
     /// For `pg_stat_statements`.
     pub(crate) fn shape(&self) -> &StatementShape {
-        let has_options = !matches!(self.kind, "lookup" | "select" | "insert" | "update" | "delete" | "transaction");
+        let has_options = !matches!(
+            self.kind,
+            "lookup" | "select" | "insert" | "update" | "delete" | "transaction"
+        );
         self.shape.get_or_init(|| crate::plan_cache::shape::of(self.statement.text(), has_options))
     }
 
@@ -83,8 +89,12 @@ impl PreparedStatement {
     /// How it reads without the query engine: the lines of its direct plan, or none for a point lookup.
     pub(crate) fn access_paths(&self) -> Option<&[String]> {
         let (is_lookup, direct) = match &*self.plan {
-            BoundStatement::Query(query) if query.embeddings.is_empty() => (query.lookup.is_some(), &query.direct),
-            BoundStatement::Dml(dml) if dml.kind != DmlKind::Insert => (dml.short.is_some(), &dml.direct),
+            BoundStatement::Query(query) if query.embeddings.is_empty() => {
+                (query.lookup.is_some(), &query.direct)
+            }
+            BoundStatement::Dml(dml) if dml.kind != DmlKind::Insert => {
+                (dml.short.is_some(), &dml.direct)
+            }
             _ => return None,
         };
         if is_lookup { Some(&[]) } else { Some(&direct.as_ref()?.lines) }
@@ -98,9 +108,15 @@ impl PreparedStatement {
             (own, others) => own == others,
         };
         let columns = |of: &Self| {
-            Vec::from_iter(of.result.iter().flat_map(|schema| schema.fields()).map(|field| Field::clone(field).with_nullable(true)))
+            Vec::from_iter(
+                of.result
+                    .iter()
+                    .flat_map(|schema| schema.fields())
+                    .map(|field| Field::clone(field).with_nullable(true)),
+            )
         };
-        (reads_alike && columns(&self) == columns(other)).then_some(PreparedStatement { kind: other.kind, ..self })
+        (reads_alike && columns(&self) == columns(other))
+            .then_some(PreparedStatement { kind: other.kind, ..self })
     }
 
     pub(crate) fn is_current(&self, session: &Session) -> bool {
@@ -108,9 +124,11 @@ impl PreparedStatement {
             // Advancing a sequence does not change the catalog version.
             DdlStep::Change(CatalogChange::SetSequence { .. }) => true,
             // The default may read the time of the transaction.
-            DdlStep::Change(CatalogChange::AlterTable { relation, from, .. }) => {
-                relation.columns.iter().skip(from.len()).any(|column| column.initial_default.is_some())
-            }
+            DdlStep::Change(CatalogChange::AlterTable { relation, from, .. }) => relation
+                .columns
+                .iter()
+                .skip(from.len())
+                .any(|column| column.initial_default.is_some()),
             _ => false,
         };
         session.view.version() == self.catalog_version
@@ -135,11 +153,15 @@ impl PreparedStatement {
         if self.is_current(session) {
             return Ok(self.plan.clone());
         }
-        if let Some(successor) = self.successor.lock().as_ref().filter(|successor| successor.is_current(session)) {
+        if let Some(successor) =
+            self.successor.lock().as_ref().filter(|successor| successor.is_current(session))
+        {
             return Ok(successor.plan.clone());
         }
         let again = session.bind(&self.statement, &self.hints)?;
-        let format = |field: &arrow::datatypes::FieldRef| (field.data_type().clone(), WireColumn::binary_oids(field));
+        let format = |field: &arrow::datatypes::FieldRef| {
+            (field.data_type().clone(), WireColumn::binary_oids(field))
+        };
         let same_result = match (&self.result, &again.result) {
             (Some(a), Some(b)) => a.fields().iter().map(format).eq(b.fields().iter().map(format)),
             (None, None) => true,
@@ -153,7 +175,8 @@ impl PreparedStatement {
 }
 
 fn changed_type() -> Error {
-    Error::unsupported("cached plan must not change result type").with_hint("Prepare the statement again.")
+    Error::unsupported("cached plan must not change result type")
+        .with_hint("Prepare the statement again.")
 }
 
 fn kind(bound: &BoundStatement) -> &'static str {
@@ -181,8 +204,12 @@ fn kind(bound: &BoundStatement) -> &'static str {
         | BoundStatement::CreateToken(_)
         | BoundStatement::SetSecret { .. } => "create",
         BoundStatement::DropDatabase { .. } => "drop",
-        BoundStatement::CopyIn(_) | BoundStatement::CopyOut { .. } | BoundStatement::Replay { .. } => "copy",
-        BoundStatement::Explain { .. } | BoundStatement::ExplainExecute { .. } | BoundStatement::Analyze { .. } => "explain",
+        BoundStatement::CopyIn(_)
+        | BoundStatement::CopyOut { .. }
+        | BoundStatement::Replay { .. } => "copy",
+        BoundStatement::Explain { .. }
+        | BoundStatement::ExplainExecute { .. }
+        | BoundStatement::Analyze { .. } => "explain",
         BoundStatement::SetVariable { .. }
         | BoundStatement::ResetVariable { .. }
         | BoundStatement::ShowVariable { .. }
@@ -248,7 +275,11 @@ impl<'a> BindEnvironment<'a> {
     }
 
     /// For rebuilding a relation. Binds with its owner's privileges, not the current user's.
-    pub fn for_relation(session: &'a Session, mut catalog: Catalog, relation: &'a Relation) -> Self {
+    pub fn for_relation(
+        session: &'a Session,
+        mut catalog: Catalog,
+        relation: &'a Relation,
+    ) -> Self {
         let search_path = vec![relation.schema_name.clone(), DEFAULT_SCHEMA.to_owned()];
         let user = catalog.acting_owner(relation).to_owned();
         // CREATE on the schema was checked when the relation was first created.
@@ -256,9 +287,15 @@ impl<'a> BindEnvironment<'a> {
         let mut privileges = catalog.privileges(&schema).into_owned();
         privileges.change(&user, &[Privilege::Create], true);
         catalog.grants.insert(schema, privileges);
-        let mut binder = BindEnvironment { search_path, user, rebuilt: Some(relation), ..BindEnvironment::in_catalog(session, catalog) };
+        let mut binder = BindEnvironment {
+            search_path,
+            user,
+            rebuilt: Some(relation),
+            ..BindEnvironment::in_catalog(session, catalog)
+        };
         // A definition names its zone unless that is UTC.
-        Arc::make_mut(&mut binder.settings).retain(|name, _| name != "timezone" && name != "datestyle");
+        Arc::make_mut(&mut binder.settings)
+            .retain(|name, _| name != "timezone" && name != "datestyle");
         binder
     }
 
@@ -273,7 +310,11 @@ impl<'a> BindEnvironment<'a> {
     }
 
     /// Binds a statement.
-    pub fn prepare(&self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<PreparedStatement> {
+    pub fn prepare(
+        &self,
+        statement: &SessionStatement,
+        hints: &[Option<DataType>],
+    ) -> Result<PreparedStatement> {
         let (plan, parameters, result) = self.bound(statement.parsed(), hints)?;
         Ok(PreparedStatement {
             parameters,
@@ -287,7 +328,8 @@ impl<'a> BindEnvironment<'a> {
             successor: Mutex::default(),
             shape: OnceLock::new(),
             held: None,
-            uses_session: self.uses_session.load(Ordering::Relaxed) || self.search_path.contains(&self.session.temporary),
+            uses_session: self.uses_session.load(Ordering::Relaxed)
+                || self.search_path.contains(&self.session.temporary),
             has_time: self.has_time.load(Ordering::Relaxed),
             unsampled: std::mem::take(&mut self.unsampled.lock()),
         })
@@ -308,7 +350,9 @@ impl<'a> BindEnvironment<'a> {
             settings: &self.settings,
             changes: &self.session.setting_changes,
             numbers: &self.session.numbers,
-            check_setting: Arc::new(move |name: &str, value: Option<&str>| settings::check(&catalog, &login, &initial, name, value)),
+            check_setting: Arc::new(move |name: &str, value: Option<&str>| {
+                settings::check(&catalog, &login, &initial, name, value)
+            }),
             qualify: eddyline_sql::qualified,
             database: self.session.database(),
         };
@@ -319,7 +363,11 @@ impl<'a> BindEnvironment<'a> {
             deparse: eddyline_sql::deparsed,
             is_standard: self.session.variables.get("standard_catalog") == Some("on"),
         };
-        let schemas = self.frontend.serving().system().seen_through(crate::connectors::RedactedView::of(&self.session.view), reader);
+        let schemas = self
+            .frontend
+            .serving()
+            .system()
+            .seen_through(crate::connectors::RedactedView::of(&self.session.view), reader);
         let system = SessionSystemTables {
             schemas,
             facts,
@@ -355,36 +403,57 @@ impl<'a> BindEnvironment<'a> {
         self.bind_parsed(statement.parsed())
     }
 
-    pub fn bind_parsed(&self, statement: &eddyline_sql::statement::ParsedStatement) -> Result<Arc<BoundStatement>> {
+    pub fn bind_parsed(
+        &self,
+        statement: &eddyline_sql::statement::ParsedStatement,
+    ) -> Result<Arc<BoundStatement>> {
         Ok(self.bound(statement, &[])?.0)
     }
 
     /// Types of the parameters and columns of the result.
     fn describe(&self, bound: &BoundStatement) -> Result<(Vec<DataType>, Option<SchemaRef>)> {
         Ok(match bound {
-            BoundStatement::Query(query) => (query.parameters.clone(), Some(query.query.output.clone())),
+            BoundStatement::Query(query) => {
+                (query.parameters.clone(), Some(query.query.output.clone()))
+            }
             BoundStatement::Declare { query, .. } => (query.parameters.clone(), None),
             BoundStatement::Ddl(ddl) => (ddl.parameters.clone(), None),
-            BoundStatement::Compound(steps) => (steps.parameters.clone(), steps.result.as_ref().map(|query| query.output.clone())),
-            BoundStatement::Subscribe(feed) => {
-                (Vec::new(), Some(feed.output.clone()).filter(|_| !matches!(feed.to, FeedDestination::Cursor(_))))
+            BoundStatement::Compound(steps) => {
+                (steps.parameters.clone(), steps.result.as_ref().map(|query| query.output.clone()))
             }
-            BoundStatement::Dml(dml) => (dml.parameters.clone(), dml.returning.as_ref().map(|r| r.output.clone())),
-            BoundStatement::Explain { json: true, .. } | BoundStatement::ExplainExecute { json: true, .. } => {
-                (Vec::new(), Some(json_plan()))
+            BoundStatement::Subscribe(feed) => (
+                Vec::new(),
+                Some(feed.output.clone())
+                    .filter(|_| !matches!(feed.to, FeedDestination::Cursor(_))),
+            ),
+            BoundStatement::Dml(dml) => {
+                (dml.parameters.clone(), dml.returning.as_ref().map(|r| r.output.clone()))
             }
-            BoundStatement::Explain { .. } | BoundStatement::ExplainExecute { .. } | BoundStatement::Analyze { .. } => {
-                (Vec::new(), Some(text_columns(&["QUERY PLAN"])))
+            BoundStatement::Explain { json: true, .. }
+            | BoundStatement::ExplainExecute { json: true, .. } => (Vec::new(), Some(json_plan())),
+            BoundStatement::Explain { .. }
+            | BoundStatement::ExplainExecute { .. }
+            | BoundStatement::Analyze { .. } => (Vec::new(), Some(text_columns(&["QUERY PLAN"]))),
+            BoundStatement::ShowVariable { name } if name == "all" => {
+                (Vec::new(), Some(text_columns(&["name", "setting", "description"])))
             }
-            BoundStatement::ShowVariable { name } if name == "all" => (Vec::new(), Some(text_columns(&["name", "setting", "description"]))),
             BoundStatement::ShowVariable { name } => (Vec::new(), Some(text_columns(&[name]))),
-            BoundStatement::Admin(command) => {
-                (Vec::new(), Some(command.description().columns).filter(|names| !names.is_empty()).map(text_columns))
+            BoundStatement::Admin(command) => (
+                Vec::new(),
+                Some(command.description().columns)
+                    .filter(|names| !names.is_empty())
+                    .map(text_columns),
+            ),
+            BoundStatement::CreateToken(_) => {
+                (Vec::new(), Some(text_columns(&crate::tokens::COLUMNS)))
             }
-            BoundStatement::CreateToken(_) => (Vec::new(), Some(text_columns(&crate::tokens::COLUMNS))),
             BoundStatement::Cdc(statement) => {
-                let is_verify = matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. });
-                (Vec::new(), is_verify.then(|| text_columns(&crate::run::cdc::VERIFY_TABLE_COLUMNS)))
+                let is_verify =
+                    matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. });
+                (
+                    Vec::new(),
+                    is_verify.then(|| text_columns(&crate::run::cdc::VERIFY_TABLE_COLUMNS)),
+                )
             }
             BoundStatement::Execute { name, .. } => {
                 let named = self.session.prepared_as(name)?;
@@ -416,7 +485,9 @@ impl<'a> BindEnvironment<'a> {
 
 /// A schema of text columns.
 pub(crate) fn text_columns(names: &[&str]) -> SchemaRef {
-    Arc::new(Schema::new(names.iter().map(|n| Field::new(*n, DataType::Utf8, true)).collect::<Vec<_>>()))
+    Arc::new(Schema::new(
+        names.iter().map(|n| Field::new(*n, DataType::Utf8, true)).collect::<Vec<_>>(),
+    ))
 }
 
 /// The answer of EXPLAIN (FORMAT JSON).
@@ -426,7 +497,10 @@ pub(crate) fn json_plan() -> SchemaRef {
 
 /// The error for an unknown prepared statement (26000).
 pub(crate) fn unknown_statement(name: &str) -> Error {
-    Error::user(SqlState::INVALID_STATEMENT_NAME, format!("prepared statement \"{name}\" does not exist"))
+    Error::user(
+        SqlState::INVALID_STATEMENT_NAME,
+        format!("prepared statement \"{name}\" does not exist"),
+    )
 }
 
 /// Provides system tables and functions to the binder.
@@ -446,7 +520,10 @@ impl SystemTables for SessionSystemTables<'_> {
         self.session.is_large(relation)
     }
 
-    fn statistics(&self, relation: ObjectId) -> Option<Arc<eddyline_expr::cost::RelationStatistics>> {
+    fn statistics(
+        &self,
+        relation: ObjectId,
+    ) -> Option<Arc<eddyline_expr::cost::RelationStatistics>> {
         self.session.statistics(relation, &mut self.unsampled.lock())
     }
 
@@ -461,20 +538,28 @@ impl SystemTables for SessionSystemTables<'_> {
     fn routine_runner(&self) -> Option<eddyline_sql::statement::RoutineRunner> {
         self.uses_session.store(true, Ordering::Relaxed);
         let control = self.session.control.clone();
-        Some(Arc::new(move |routine, arguments, rows| control.call_routine(routine, arguments, rows)))
+        Some(Arc::new(move |routine, arguments, rows| {
+            control.call_routine(routine, arguments, rows)
+        }))
     }
 
     fn table(&self, schema: &str, name: &str) -> Option<Arc<dyn TableSource>> {
         if (schema, name) == ("pg_catalog", "pg_settings") {
             let all = self.session.variables.show_all().into_iter();
-            return SystemSchemas::settings(all.map(|(name, value, about)| (name.to_owned(), value, about.to_owned())).collect());
+            return SystemSchemas::settings(
+                all.map(|(name, value, about)| (name.to_owned(), value, about.to_owned()))
+                    .collect(),
+            );
         }
         self.schemas.table(schema, name)
     }
 
     fn sequence(&self, sequence: ObjectId) -> Option<Arc<dyn TableSource>> {
-        let (view, sequence_cache) = (self.session.view.clone(), self.session.frontend.sequence_cache().clone());
-        Some(SystemSchemas::sequence(move || sequence_cache.position(&eddyline_serving::ClusterView::catalog(&*view), sequence)))
+        let (view, sequence_cache) =
+            (self.session.view.clone(), self.session.frontend.sequence_cache().clone());
+        Some(SystemSchemas::sequence(move || {
+            sequence_cache.position(&eddyline_serving::ClusterView::catalog(&*view), sequence)
+        }))
     }
 
     fn metadata_columns(&self, table: &str) -> Option<Vec<eddyline_protocol::ColumnDef>> {
@@ -485,9 +570,16 @@ impl SystemTables for SessionSystemTables<'_> {
         if let Some(spec) = source.spec.as_ref().filter(|spec| spec.has_snapshots()) {
             self.uses_session.store(true, Ordering::Relaxed);
             self.has_time.fetch_or(spec.options.contains_key("as_of"), Ordering::Relaxed);
-            return Ok(self.session.iceberg_table(self.session.frontend.authorizer(&self.session.view.stored()).connector(source, spec)?));
+            return Ok(self.session.iceberg_table(
+                self.session
+                    .frontend
+                    .authorizer(&self.session.view.stored())
+                    .connector(source, spec)?,
+            ));
         }
-        let schema = eddyline_protocol::catalog::schema_of(source.spec.as_ref().map_or(&[], |spec| &spec.columns));
+        let schema = eddyline_protocol::catalog::schema_of(
+            source.spec.as_ref().map_or(&[], |spec| &spec.columns),
+        );
         let frontend = self.session.frontend.clone();
         let catalog = self.session.view.stored();
         let source = source.clone();
@@ -497,7 +589,10 @@ impl SystemTables for SessionSystemTables<'_> {
         )
     }
 
-    fn file_columns(&self, files: &eddyline_protocol::ConnectorSpec) -> Result<Vec<(String, String)>> {
+    fn file_columns(
+        &self,
+        files: &eddyline_protocol::ConnectorSpec,
+    ) -> Result<Vec<(String, String)>> {
         Ok(self.session.files.get(files)?.columns.clone())
     }
 
@@ -518,7 +613,10 @@ impl SystemTables for SessionSystemTables<'_> {
     fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         let of_session = self.functions.get_or_init(|| {
             let own = crate::control::functions(&self.session.control, self.session.user());
-            own.into_iter().chain(self.schemas.session_functions(&self.facts)).map(Arc::new).collect()
+            own.into_iter()
+                .chain(self.schemas.session_functions(&self.facts))
+                .map(Arc::new)
+                .collect()
         });
         let own = of_session.iter().find(|f| f.name() == name);
         self.uses_session.fetch_or(own.is_some(), Ordering::Relaxed);

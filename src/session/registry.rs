@@ -111,7 +111,10 @@ impl SessionInbox {
         state.bytes += size_of::<Notification>() + notification.payload.len();
         state.notifications.push(notification.clone());
         if state.bytes > INBOX_BYTES {
-            state.end = Some(Error::user(SqlState::LIMIT_EXCEEDED, "terminating connection because too many notifications were not read"));
+            state.end = Some(Error::user(
+                SqlState::LIMIT_EXCEEDED,
+                "terminating connection because too many notifications were not read",
+            ));
         }
         self.arrived.notify_one();
     }
@@ -144,7 +147,8 @@ impl SessionActivity {
 
     /// As in PostgreSQL, a pipeline is active until its Sync.
     fn is_active(&self) -> bool {
-        let is_in_implicit_transaction = self.status == TransactionStatus::Idle && self.transaction_start_micros.is_some();
+        let is_in_implicit_transaction =
+            self.status == TransactionStatus::Idle && self.transaction_start_micros.is_some();
         self.running || self.streaming.strong_count() > 0 || is_in_implicit_transaction
     }
 
@@ -182,18 +186,32 @@ impl SessionRegistry {
     }
 
     /// Registers a session, subject to the server's and the user's connection limits.
-    pub fn open(&self, options: SessionOptions, limit: usize, of_user: Option<u32>) -> Result<Arc<SessionEntry>> {
+    pub fn open(
+        &self,
+        options: SessionOptions,
+        limit: usize,
+        of_user: Option<u32>,
+    ) -> Result<Arc<SessionEntry>> {
         let mut sessions = self.0.lock();
         if sessions.closed {
             return Err(CancelReason::Shutdown.error());
         }
         if sessions.by_id.len() >= limit {
-            return Err(Error::new(ErrorKind::Unavailable, SqlState::TOO_MANY_CONNECTIONS, "sorry, too many clients already"));
+            return Err(Error::new(
+                ErrorKind::Unavailable,
+                SqlState::TOO_MANY_CONNECTIONS,
+                "sorry, too many clients already",
+            ));
         }
-        let has = || sessions.by_id.values().filter(|entry| entry.options.user == options.user).count();
+        let has =
+            || sessions.by_id.values().filter(|entry| entry.options.user == options.user).count();
         if of_user.is_some_and(|limit| has() >= limit as usize) {
             let message = format!("too many connections for role \"{}\"", options.user);
-            return Err(Error::new(ErrorKind::Unavailable, SqlState::TOO_MANY_CONNECTIONS, message));
+            return Err(Error::new(
+                ErrorKind::Unavailable,
+                SqlState::TOO_MANY_CONNECTIONS,
+                message,
+            ));
         }
         let id = loop {
             sessions.last_id = sessions.last_id.checked_add(1).unwrap_or(1);
@@ -292,7 +310,11 @@ impl SessionEntry {
 
     /// Ends its statement and its connection.
     pub fn terminate(&self) {
-        self.inbox.end(Error::new(ErrorKind::Cancelled, SqlState::ADMIN_SHUTDOWN, "terminating connection due to administrator command"));
+        self.inbox.end(Error::new(
+            ErrorKind::Cancelled,
+            SqlState::ADMIN_SHUTDOWN,
+            "terminating connection due to administrator command",
+        ));
         self.cancel().cancel(CancelReason::Shutdown);
     }
 
@@ -307,7 +329,11 @@ impl SessionEntry {
     }
 
     /// The same for a text that may be invalid. Its values stay hidden until `set_bound`.
-    pub(crate) fn start_unbound(&self, text: &str, transaction: &SessionTransaction) -> CancelToken {
+    pub(crate) fn start_unbound(
+        &self,
+        text: &str,
+        transaction: &SessionTransaction,
+    ) -> CancelToken {
         self.record_start(text, transaction.statement_time(), false)
     }
 
@@ -321,7 +347,9 @@ impl SessionEntry {
         activity.transaction_start_micros = Some(time.transaction);
         activity.statement_start_micros = Some(time.statement);
         activity.statement.clear();
-        activity.statement.push_str(&statement[..statement.floor_char_boundary(2 * MAX_STATEMENT_BYTES)]);
+        activity
+            .statement
+            .push_str(&statement[..statement.floor_char_boundary(2 * MAX_STATEMENT_BYTES)]);
         activity.activate()
     }
 
@@ -336,8 +364,12 @@ impl SessionEntry {
     }
 
     /// Keeps the session active, and the statement's timeout running, until the guard is dropped or the statement is suspended.
-    pub(crate) fn start_streaming(self: &Arc<Self>, deadline: StatementDeadline) -> Arc<StreamingGuard> {
-        let guard = Arc::new(StreamingGuard { deadline: Mutex::new(deadline), entry: self.clone() });
+    pub(crate) fn start_streaming(
+        self: &Arc<Self>,
+        deadline: StatementDeadline,
+    ) -> Arc<StreamingGuard> {
+        let guard =
+            Arc::new(StreamingGuard { deadline: Mutex::new(deadline), entry: self.clone() });
         self.activity.lock().streaming = Arc::downgrade(&guard);
         guard
     }
@@ -349,7 +381,11 @@ impl SessionEntry {
             *guard.deadline.lock() = StatementDeadline::default();
         }
         self.record_state_change();
-        SuspendedStatement { cancel: activity.replace_cancel(CancelToken::default()), streaming, text: activity.statement.clone() }
+        SuspendedStatement {
+            cancel: activity.replace_cancel(CancelToken::default()),
+            streaming,
+            text: activity.statement.clone(),
+        }
     }
 
     pub(crate) fn resume(&self, statement: SuspendedStatement, timeout_ms: u64) {
@@ -372,7 +408,10 @@ impl SessionEntry {
 
     /// Publishes `application_name`.
     pub(crate) fn set_application(&self, variables: &crate::variables::SessionVariables) {
-        variables.get("application_name").unwrap_or_default().clone_into(&mut self.activity.lock().application);
+        variables
+            .get("application_name")
+            .unwrap_or_default()
+            .clone_into(&mut self.activity.lock().application);
     }
 
     /// The statement has ended, except for rows that are still being read.
@@ -393,12 +432,17 @@ impl SessionEntry {
     fn info(&self) -> SessionInfo {
         let activity = self.activity.lock();
         let text = &activity.statement;
-        let shown = if activity.is_bound { eddyline_sql::without_secrets(text) } else { eddyline_sql::unbound_without_secrets(text) };
+        let shown = if activity.is_bound {
+            eddyline_sql::without_secrets(text)
+        } else {
+            eddyline_sql::unbound_without_secrets(text)
+        };
         let active_since = activity.statement_start_micros.filter(|_| activity.is_active());
         let times = ActivityTimes {
             transaction_start: activity.transaction_start_micros.or(active_since),
             statement_start: activity.statement_start_micros,
-            state_change: active_since.unwrap_or_else(|| self.state_change_micros.load(Ordering::Relaxed)),
+            state_change: active_since
+                .unwrap_or_else(|| self.state_change_micros.load(Ordering::Relaxed)),
         };
         SessionInfo {
             id: self.key.process_id,

@@ -10,7 +10,9 @@ use eddyline_env::spawn;
 use eddyline_protocol::Relation;
 use eddyline_protocol::database::split_schema;
 use eddyline_serving::CancelToken;
-use eddyline_sql::statement::{BoundStatement, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition};
+use eddyline_sql::statement::{
+    BoundStatement, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition,
+};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
 use std::sync::Arc;
@@ -41,7 +43,11 @@ impl Frontend {
     }
 
     /// Applies a migration, unless the table has changed since it was planned.
-    pub(crate) async fn migrate_cdc_table(&self, table: Arc<Relation>, migration: TableMigration) -> Result<()> {
+    pub(crate) async fn migrate_cdc_table(
+        &self,
+        table: Arc<Relation>,
+        migration: TableMigration,
+    ) -> Result<()> {
         self.alter_detached(table.id, |mut session| async move {
             migrate(&mut session, &table, &migration, &CancelToken::default()).await.map(drop)
         })
@@ -51,14 +57,24 @@ impl Frontend {
     /// Replaces a sink by one that has the new columns of its relation.
     pub async fn add_sink_columns(&self, sink: ObjectId) -> Result<()> {
         self.alter_detached(sink, |mut session| async move {
-            let Some(mut entry) = session.catalog().sink_with_new_columns(sink) else { return Ok(()) };
+            let Some(mut entry) = session.catalog().sink_with_new_columns(sink) else {
+                return Ok(());
+            };
             if let Some(spec) = entry.spec.as_mut().filter(|spec| spec.has_snapshots()) {
-                spec.options.insert(eddyline_connect::REPEATED_COLUMNS.into(), spec.columns.len().to_string());
+                spec.options.insert(
+                    eddyline_connect::REPEATED_COLUMNS.into(),
+                    spec.columns.len().to_string(),
+                );
                 spec.options.entry(eddyline_connect::FIRST_SINK.into()).or_insert(sink.to_string());
             }
-            let replace = ReplaceRelations { relations: vec![sink], successor: ReplacementDefinition::Rebound(Box::new(entry)) };
-            let statement =
-                DdlStatement { resends_upserts: true, ..DdlStatement::new("ALTER SINK", vec![DdlStep::Replace(Box::new(replace))]) };
+            let replace = ReplaceRelations {
+                relations: vec![sink],
+                successor: ReplacementDefinition::Rebound(Box::new(entry)),
+            };
+            let statement = DdlStatement {
+                resends_upserts: true,
+                ..DdlStatement::new("ALTER SINK", vec![DdlStep::Replace(Box::new(replace))])
+            };
             ddl::run(&mut session, &statement, &[], &CancelToken::default()).await.map(drop)
         })
         .await
@@ -76,32 +92,64 @@ pub(crate) async fn migrate(
         if session.catalog().codec < eddyline_protocol::codec::DOMAINS {
             return Err(Error::unsupported("some nodes are not upgraded yet"));
         }
-        let now =
-            session.catalog().relations.get(&table.id).filter(|now| now.has_columns(&table.columns)).cloned().ok_or_else(concurrent)?;
+        let now = session
+            .catalog()
+            .relations
+            .get(&table.id)
+            .filter(|now| now.has_columns(&table.columns))
+            .cloned()
+            .ok_or_else(concurrent)?;
         let mut relation = Box::new(Relation::clone(&now));
-        migration.shown_types.iter().for_each(|(at, shown)| relation.columns[*at].scalar_type.clone_from(shown));
-        let change = eddyline_protocol::catalog::CatalogChange::AlterTable { relation, graph: None, from: now.columns.clone() };
-        return Ok(Box::pin(ddl::run(session, &DdlStatement::new("ALTER TABLE", vec![DdlStep::Change(change)]), &[], cancel))
-            .await?
-            .notices);
+        migration
+            .shown_types
+            .iter()
+            .for_each(|(at, shown)| relation.columns[*at].scalar_type.clone_from(shown));
+        let change = eddyline_protocol::catalog::CatalogChange::AlterTable {
+            relation,
+            graph: None,
+            from: now.columns.clone(),
+        };
+        return Ok(Box::pin(ddl::run(
+            session,
+            &DdlStatement::new("ALTER TABLE", vec![DdlStep::Change(change)]),
+            &[],
+            cancel,
+        ))
+        .await?
+        .notices);
     }
     let mut conversion = migration.conversion.as_ref().filter(|_| !session.transaction.is_open());
     if let Some(planned) = conversion {
         let has_obstacle = async {
-            Box::pin(run_text(session, &planned.obstacles, cancel)).await?.rows.try_any(|rows| async move { rows.num_rows() > 0 }).await
+            Box::pin(run_text(session, &planned.obstacles, cancel))
+                .await?
+                .rows
+                .try_any(|rows| async move { rows.num_rows() > 0 })
+                .await
         };
         match has_obstacle.await {
             Ok(false) => {}
-            Err(error) if !["22", "42", "0A"].contains(&&error.sqlstate().0[..2]) => return Err(error),
+            Err(error) if !["22", "42", "0A"].contains(&&error.sqlstate().0[..2]) => {
+                return Err(error);
+            }
             Ok(true) | Err(_) => conversion = None,
         }
     }
-    let bound = cdc::bind(session, conversion.map_or(&migration.statement, |conversion| &conversion.statement));
-    if session.catalog().relations.get(&table.id).is_none_or(|now| now.name != table.name || !now.has_columns(&table.columns)) {
+    let bound = cdc::bind(
+        session,
+        conversion.map_or(&migration.statement, |conversion| &conversion.statement),
+    );
+    if session
+        .catalog()
+        .relations
+        .get(&table.id)
+        .is_none_or(|now| now.name != table.name || !now.has_columns(&table.columns))
+    {
         return Err(concurrent());
     }
     let bound = bound?;
     let BoundStatement::Ddl(statement) = bound.as_ref() else { return Ok(Vec::new()) };
-    let statement = DdlStatement { resends_upserts: conversion.is_some(), ..DdlStatement::clone(statement) };
+    let statement =
+        DdlStatement { resends_upserts: conversion.is_some(), ..DdlStatement::clone(statement) };
     Ok(Box::pin(ddl::run(session, &statement, &[], cancel)).await?.notices)
 }

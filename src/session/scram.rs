@@ -33,7 +33,9 @@ pub struct ScramVerifier {
 
 pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
     let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| Error::internal("reading random numbers failed"))?;
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .map_err(|_| Error::internal("reading random numbers failed"))?;
     Ok(bytes)
 }
 
@@ -56,7 +58,13 @@ impl ScramVerifier {
         // As in Postgres, what cannot be normalised is taken as it is.
         let normal = stringprep::saslprep(password).unwrap_or(password.into());
         let mut salted = [0; KEY_BYTES];
-        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, &salt, normal.as_bytes(), &mut salted);
+        pbkdf2::derive(
+            pbkdf2::PBKDF2_HMAC_SHA256,
+            iterations,
+            &salt,
+            normal.as_bytes(),
+            &mut salted,
+        );
         let stored_key = hash(&sign(&salted, b"Client Key"));
         ScramVerifier { iterations, salt, stored_key, server_key: sign(&salted, b"Server Key") }
     }
@@ -64,7 +72,12 @@ impl ScramVerifier {
     /// A deterministic mock for an unknown user. It looks real to a client and matches no password.
     pub fn mock(user: &str, secret: &[u8]) -> Self {
         let salt = sign(secret, user.as_bytes())[..SALT_BYTES].to_vec();
-        ScramVerifier { iterations: ITERATIONS, salt, stored_key: [0; KEY_BYTES], server_key: [0; KEY_BYTES] }
+        ScramVerifier {
+            iterations: ITERATIONS,
+            salt,
+            stored_key: [0; KEY_BYTES],
+            server_key: [0; KEY_BYTES],
+        }
     }
 
     /// Parses PostgreSQL's format; `None` for other text, such as a plain password.
@@ -90,7 +103,8 @@ impl ScramVerifier {
 
 impl Display for ScramVerifier {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
-        let [salt, stored, server] = [&self.salt[..], &self.stored_key, &self.server_key].map(|bytes| BASE64.encode(bytes));
+        let [salt, stored, server] =
+            [&self.salt[..], &self.stored_key, &self.server_key].map(|bytes| BASE64.encode(bytes));
         write!(f, "{MECHANISM}${}:{salt}${stored}:{server}", self.iterations)
     }
 }
@@ -110,7 +124,8 @@ pub struct ScramExchange {
 }
 
 fn malformed(what: &str) -> Error {
-    Error::user(SqlState::PROTOCOL_VIOLATION, "malformed SCRAM message").with_detail(what.to_owned())
+    Error::user(SqlState::PROTOCOL_VIOLATION, "malformed SCRAM message")
+        .with_detail(what.to_owned())
 }
 
 fn text(message: &[u8]) -> Result<&str> {
@@ -125,7 +140,15 @@ impl ScramExchange {
 
     fn with_nonce(verifier: ScramVerifier, nonce: String) -> Self {
         let (first_bare, server_first) = (String::new(), String::new());
-        ScramExchange { verifier, nonce, end_point: None, is_bound: false, binding: Vec::new(), first_bare, server_first }
+        ScramExchange {
+            verifier,
+            nonce,
+            end_point: None,
+            is_bound: false,
+            binding: Vec::new(),
+            first_bare,
+            server_first,
+        }
     }
 
     /// Offers channel binding with this certificate hash.
@@ -141,7 +164,10 @@ impl ScramExchange {
     /// Accepts the mechanism that the client selected.
     pub fn choose(&mut self, mechanism: &str) -> Result<()> {
         if !self.mechanisms().contains(&mechanism) {
-            return Err(Error::user(SqlState::PROTOCOL_VIOLATION, "client selected an invalid SASL authentication mechanism"));
+            return Err(Error::user(
+                SqlState::PROTOCOL_VIOLATION,
+                "client selected an invalid SASL authentication mechanism",
+            ));
         }
         self.is_bound = mechanism == MECHANISM_PLUS;
         Ok(())
@@ -151,36 +177,57 @@ impl ScramExchange {
     pub fn first(&mut self, message: &[u8]) -> Result<String> {
         let message = text(message)?;
         let mut parts = message.splitn(3, ',');
-        let (Some(binding), Some(authorization), Some(bare)) = (parts.next(), parts.next(), parts.next()) else {
+        let (Some(binding), Some(authorization), Some(bare)) =
+            (parts.next(), parts.next(), parts.next())
+        else {
             return Err(malformed("It has no header."));
         };
         let bound_to = match (binding, self.is_bound, &self.end_point) {
             ("n", false, _) | ("y", false, None) => &[][..],
             // A downgrade: the client supports channel binding but did not see our offer.
-            ("y", false, Some(_)) => return Err(malformed("The client supports channel binding but did not receive the server's offer.")),
+            ("y", false, Some(_)) => {
+                return Err(malformed(
+                    "The client supports channel binding but did not receive the server's offer.",
+                ));
+            }
             (END_POINT, true, Some(end_point)) => end_point,
             _ => return Err(malformed("The channel binding is not the one that was chosen.")),
         };
         self.binding = [format!("{binding},,").as_bytes(), bound_to].concat();
         if !authorization.is_empty() {
-            return Err(Error::unsupported("client uses authorization identity, but it is not supported"));
+            return Err(Error::unsupported(
+                "client uses authorization identity, but it is not supported",
+            ));
         }
         // The user name comes from the startup message; this one is ignored.
-        let nonce = bare.strip_prefix("n=").and_then(|rest| rest.split_once(",r=")).map(|(_, rest)| rest.split(',').next().unwrap_or(rest));
-        let nonce =
-            nonce.filter(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_graphic())).ok_or_else(|| malformed("It has no nonce."))?;
+        let nonce = bare
+            .strip_prefix("n=")
+            .and_then(|rest| rest.split_once(",r="))
+            .map(|(_, rest)| rest.split(',').next().unwrap_or(rest));
+        let nonce = nonce
+            .filter(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_graphic()))
+            .ok_or_else(|| malformed("It has no nonce."))?;
         self.nonce = format!("{nonce}{}", self.nonce);
         self.first_bare = bare.to_owned();
-        self.server_first = format!("r={},s={},i={}", self.nonce, BASE64.encode(&self.verifier.salt), self.verifier.iterations);
+        self.server_first = format!(
+            "r={},s={},i={}",
+            self.nonce,
+            BASE64.encode(&self.verifier.salt),
+            self.verifier.iterations
+        );
         Ok(self.server_first.clone())
     }
 
     /// Verifies the client's proof and returns the server's; `None` for a wrong password.
     pub fn last(&self, message: &[u8]) -> Result<Option<String>> {
         let message = text(message)?;
-        let (unproved, proof) = message.rsplit_once(",p=").ok_or_else(|| malformed("It has no proof."))?;
-        let proof: [u8; KEY_BYTES] =
-            BASE64.decode(proof).ok().and_then(|p| p.try_into().ok()).ok_or_else(|| malformed("The proof has a wrong length."))?;
+        let (unproved, proof) =
+            message.rsplit_once(",p=").ok_or_else(|| malformed("It has no proof."))?;
+        let proof: [u8; KEY_BYTES] = BASE64
+            .decode(proof)
+            .ok()
+            .and_then(|p| p.try_into().ok())
+            .ok_or_else(|| malformed("The proof has a wrong length."))?;
         let expected = format!("c={},r={}", BASE64.encode(&self.binding), self.nonce);
         if self.nonce.is_empty() || unproved != expected {
             return Err(malformed("It belongs to another exchange."));
@@ -214,7 +261,10 @@ mod tests {
     fn the_example_of_the_standard() {
         let mut exchange = example();
         let answer = exchange.first(FIRST).expect("well-formed");
-        assert_eq!(answer, "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096");
+        assert_eq!(
+            answer,
+            "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"
+        );
         let answer = exchange.last(LAST.as_bytes()).expect("well-formed");
         assert_eq!(answer.as_deref(), Some("v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="));
     }
@@ -227,12 +277,25 @@ mod tests {
         let wrong_proof = LAST.replace("p=dH", "p=dI");
         assert_eq!(exchange.last(wrong_proof.as_bytes()).expect("well-formed"), None);
         // A replay has a different nonce; a downgrade has a different channel binding flag.
-        for wrong in
-            [LAST.replace("$k0,p", "$k1,p"), LAST.replace("biws", "eSws"), LAST.replace(",p=", ",x=1,p="), "p=".into(), String::new()]
-        {
+        for wrong in [
+            LAST.replace("$k0,p", "$k1,p"),
+            LAST.replace("biws", "eSws"),
+            LAST.replace(",p=", ",x=1,p="),
+            "p=".into(),
+            String::new(),
+        ] {
             assert!(exchange.last(wrong.as_bytes()).is_err(), "{wrong}");
         }
-        for wrong in ["", "n", "n,,", "n,,n=user", "n,,n=,r=", "p=tls-unique,,n=,r=abc", "n,a=other,n=,r=abc", "n,,m=x,n=,r=abc"] {
+        for wrong in [
+            "",
+            "n",
+            "n,,",
+            "n,,n=user",
+            "n,,n=,r=",
+            "p=tls-unique,,n=,r=abc",
+            "n,a=other,n=,r=abc",
+            "n,,m=x,n=,r=abc",
+        ] {
             assert!(example().first(wrong.as_bytes()).is_err(), "{wrong}");
         }
     }
@@ -240,10 +303,19 @@ mod tests {
     /// What a client that knows the password answers.
     fn proof(exchange: &ScramExchange, binding: &[u8]) -> String {
         let mut salted = [0; KEY_BYTES];
-        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, &exchange.verifier.salt, b"pencil", &mut salted);
+        pbkdf2::derive(
+            pbkdf2::PBKDF2_HMAC_SHA256,
+            ITERATIONS,
+            &exchange.verifier.salt,
+            b"pencil",
+            &mut salted,
+        );
         let key = sign(&salted, b"Client Key");
         let unproved = format!("c={},r={}", BASE64.encode(binding), exchange.nonce);
-        let signature = sign(&hash(&key), format!("{},{},{unproved}", exchange.first_bare, exchange.server_first).as_bytes());
+        let signature = sign(
+            &hash(&key),
+            format!("{},{},{unproved}", exchange.first_bare, exchange.server_first).as_bytes(),
+        );
         let proof: Vec<u8> = key.iter().zip(signature).map(|(byte, mask)| byte ^ mask).collect();
         format!("{unproved},p={}", BASE64.encode(proof))
     }
@@ -260,11 +332,20 @@ mod tests {
         let right = proof(&exchange, b"p=tls-server-end-point,,hash");
         assert!(exchange.last(right.as_bytes()).expect("well-formed").is_some());
         // Relayed by a man in the middle with a different certificate.
-        assert!(exchange.last(proof(&exchange, b"p=tls-server-end-point,,other").as_bytes()).is_err());
+        assert!(
+            exchange.last(proof(&exchange, b"p=tls-server-end-point,,other").as_bytes()).is_err()
+        );
         assert!(with(MECHANISM, "n,,n=,r=abc").is_ok(), "clients need not");
         assert!(with(MECHANISM, "y,,n=,r=abc").is_err(), "the offer was taken out");
-        assert!(with(MECHANISM, bound).is_err() && with(MECHANISM_PLUS, "n,,n=,r=abc").is_err() && with("PLAIN", "").is_err());
-        assert!(example().choose(MECHANISM_PLUS).is_err(), "without TLS there is nothing to bind to");
+        assert!(
+            with(MECHANISM, bound).is_err()
+                && with(MECHANISM_PLUS, "n,,n=,r=abc").is_err()
+                && with("PLAIN", "").is_err()
+        );
+        assert!(
+            example().choose(MECHANISM_PLUS).is_err(),
+            "without TLS there is nothing to bind to"
+        );
     }
 
     #[test]
@@ -279,6 +360,9 @@ mod tests {
         for wrong in ["pencil", "SCRAM-SHA-256$", "SCRAM-SHA-256$0:AA==$AA==:AA=="] {
             assert_eq!(ScramVerifier::parse(wrong), None, "{wrong}");
         }
-        assert!(!ScramVerifier::mock("x", b"s").fits("") && ScramVerifier::mock("x", b"s") == ScramVerifier::mock("x", b"s"));
+        assert!(
+            !ScramVerifier::mock("x", b"s").fits("")
+                && ScramVerifier::mock("x", b"s") == ScramVerifier::mock("x", b"s")
+        );
     }
 }

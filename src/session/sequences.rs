@@ -33,12 +33,18 @@ pub(crate) struct SequenceCache {
 
 fn find(catalog: &Catalog, id: ObjectId) -> Result<(&Arc<Relation>, &Sequence)> {
     let found = catalog.relations.get(&id).and_then(|r| Some((r, r.sequence.as_ref()?)));
-    found.ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the sequence was dropped concurrently"))
+    found.ok_or_else(|| {
+        Error::user(SqlState::UNDEFINED_TABLE, "the sequence was dropped concurrently")
+    })
 }
 
 fn sequence_exhausted(relation: &Relation, sequence: &Sequence) -> Error {
-    let (end, value) = if sequence.increment > 0 { ("maximum", sequence.max) } else { ("minimum", sequence.min) };
-    Error::user(SqlState("2200H"), format!("nextval: reached {end} value of sequence \"{}\" ({value})", relation.name))
+    let (end, value) =
+        if sequence.increment > 0 { ("maximum", sequence.max) } else { ("minimum", sequence.min) };
+    Error::user(
+        SqlState("2200H"),
+        format!("nextval: reached {end} value of sequence \"{}\" ({value})", relation.name),
+    )
 }
 
 impl SequenceCache {
@@ -58,27 +64,52 @@ impl SequenceCache {
     /// The last value, and whether it was given out. What other frontends have reserved counts as given.
     pub fn position(&self, catalog: &Catalog, id: ObjectId) -> Result<(i64, bool)> {
         let (_, sequence) = find(catalog, id)?;
-        let Some(reserved) = sequence.next else { return Ok((if sequence.increment > 0 { sequence.max } else { sequence.min }, true)) };
-        let is_newest =
-            |open: &CachedSequenceBlock| open.left > 0 && open.next.wrapping_add(open.increment.wrapping_mul(open.left as i64)) == reserved;
-        let next = self.block(id).try_lock().ok().filter(|open| is_newest(open)).map_or(reserved, |open| open.next);
-        Ok(if sequence.is_called { (next.saturating_sub(sequence.increment), true) } else { (next, false) })
+        let Some(reserved) = sequence.next else {
+            return Ok((if sequence.increment > 0 { sequence.max } else { sequence.min }, true));
+        };
+        let is_newest = |open: &CachedSequenceBlock| {
+            open.left > 0
+                && open.next.wrapping_add(open.increment.wrapping_mul(open.left as i64)) == reserved
+        };
+        let next = self
+            .block(id)
+            .try_lock()
+            .ok()
+            .filter(|open| is_newest(open))
+            .map_or(reserved, |open| open.next);
+        Ok(if sequence.is_called {
+            (next.saturating_sub(sequence.increment), true)
+        } else {
+            (next, false)
+        })
     }
 
     /// Updates a sequence, retrying on conflict.
-    async fn change<T>(&self, id: ObjectId, change: impl Fn(&Relation, &mut Sequence) -> Result<T>) -> Result<(T, i64)> {
+    async fn change<T>(
+        &self,
+        id: ObjectId,
+        change: impl Fn(&Relation, &mut Sequence) -> Result<T>,
+    ) -> Result<(T, i64)> {
         for _ in 0..ATTEMPTS {
             let catalog = self.coordinator.catalog();
             let (relation, from) = find(&catalog, id)?;
             let mut to = from.clone();
             let done = change(relation, &mut to)?;
-            let change = CatalogChange::SetSequence { relation: id, from: Box::new(from.clone()), to: Box::new(to) };
+            let change = CatalogChange::SetSequence {
+                relation: id,
+                from: Box::new(from.clone()),
+                to: Box::new(to),
+            };
             match self.coordinator.change_catalog(change).await {
                 Err(e) if e.kind() == ErrorKind::Conflict => {}
                 answer => return answer.map(|()| (done, from.increment)),
             }
         }
-        Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "could not advance sequence due to concurrent updates"))
+        Err(Error::new(
+            ErrorKind::Conflict,
+            SqlState::SERIALIZATION_FAILURE,
+            "could not advance sequence due to concurrent updates",
+        ))
     }
 }
 
@@ -103,7 +134,8 @@ impl SequenceAllocator for SequenceCache {
             }
             let (taken, increment) = self
                 .change(sequence, |relation, s| {
-                    s.take(missing.max(BLOCK).max(s.cache as u64)).ok_or_else(|| sequence_exhausted(relation, s))
+                    s.take(missing.max(BLOCK).max(s.cache as u64))
+                        .ok_or_else(|| sequence_exhausted(relation, s))
                 })
                 .await?;
             *open = CachedSequenceBlock { next: taken.first, left: taken.count, increment };
@@ -122,7 +154,10 @@ impl SequenceAllocator for SequenceCache {
 fn set(relation: &Relation, sequence: &mut Sequence, value: i64, is_called: bool) -> Result<()> {
     let Sequence { min, max, .. } = *sequence;
     if !(min..=max).contains(&value) {
-        let message = format!("setval: value {value} is out of bounds for sequence \"{}\" ({min}..{max})", relation.name);
+        let message = format!(
+            "setval: value {value} is out of bounds for sequence \"{}\" ({min}..{max})",
+            relation.name
+        );
         return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, message));
     }
     sequence.set(value, is_called);
@@ -136,7 +171,11 @@ pub(crate) struct SessionSequenceAllocator {
 }
 
 impl SessionSequenceAllocator {
-    fn change<T>(&self, id: ObjectId, change: impl FnOnce(&Relation, &mut Sequence) -> Result<T>) -> Option<Result<T>> {
+    fn change<T>(
+        &self,
+        id: ObjectId,
+        change: impl FnOnce(&Relation, &mut Sequence) -> Result<T>,
+    ) -> Option<Result<T>> {
         self.catalog.advance(id, |catalog| {
             let (relation, from) = find(catalog, id)?;
             let mut to = from.clone();
@@ -148,8 +187,9 @@ impl SessionSequenceAllocator {
 #[async_trait]
 impl SequenceAllocator for SessionSequenceAllocator {
     async fn take(&self, sequence: ObjectId, count: usize) -> Result<Vec<i64>> {
-        let next =
-            |relation: &Relation, s: &mut Sequence| s.take(1).map(|taken| taken.first).ok_or_else(|| sequence_exhausted(relation, s));
+        let next = |relation: &Relation, s: &mut Sequence| {
+            s.take(1).map(|taken| taken.first).ok_or_else(|| sequence_exhausted(relation, s))
+        };
         match self.change(sequence, |relation, s| (0..count).map(|_| next(relation, s)).collect()) {
             Some(own) => own,
             None => self.sequence_cache.take(sequence, count).await,

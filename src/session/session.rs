@@ -163,22 +163,35 @@ impl Session {
         let mut options = options;
         if !frontend.catalog().has_database(&options.database) {
             if options.database != MAINTENANCE_DATABASE {
-                return Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{}\" does not exist", options.database))
-                    .with_hint(format!("The default database is \"{DATABASE}\".")));
+                return Err(Error::user(
+                    SqlState::INVALID_CATALOG_NAME,
+                    format!("database \"{}\" does not exist", options.database),
+                )
+                .with_hint(format!("The default database is \"{DATABASE}\".")));
             }
             DATABASE.clone_into(&mut options.database);
         }
         frontend.check_login(&options.user, &options.database)?;
         let variables = frontend.initial_variables(&options)?;
-        let of_user = frontend.catalog().roles.get(&options.user).and_then(|role| role.max_sessions);
+        let of_user =
+            frontend.catalog().roles.get(&options.user).and_then(|role| role.max_sessions);
         let entry = frontend.registry().open(options, frontend.limits().max_sessions, of_user)?;
         entry.set_application(&variables);
         // Each HTTP request is a session, so only its failed logins are audited.
         if entry.options().protocol == ClientProtocol::Postgres {
-            frontend.audit().login(&entry.options().user, &entry.options().peer, ClientProtocol::Postgres.name(), None);
+            frontend.audit().login(
+                &entry.options().user,
+                &entry.options().peer,
+                ClientProtocol::Postgres.name(),
+                None,
+            );
         }
         let database = entry.options().database.clone();
-        let view = Arc::new(SessionCatalog::new(frontend.coordinator().clone(), frontend.projections().clone(), database));
+        let view = Arc::new(SessionCatalog::new(
+            frontend.coordinator().clone(),
+            frontend.projections().clone(),
+            database,
+        ));
         Ok(Session {
             control: Arc::new(SessionControl::new(frontend.clone(), entry.clone())),
             notices: Vec::new(),
@@ -204,7 +217,10 @@ impl Session {
         })
     }
 
-    pub(crate) fn new_sequences(frontend: &Frontend, catalog: &Arc<SessionCatalog>) -> Arc<SessionSequences> {
+    pub(crate) fn new_sequences(
+        frontend: &Frontend,
+        catalog: &Arc<SessionCatalog>,
+    ) -> Arc<SessionSequences> {
         Arc::new(SessionSequences::new(Arc::new(SessionSequenceAllocator {
             catalog: catalog.clone(),
             sequence_cache: frontend.sequence_cache().clone(),
@@ -261,10 +277,16 @@ impl Session {
     pub fn idle_timeout(&self) -> Option<TimeLimit> {
         let (variable, sqlstate, what) = match self.transaction_status() {
             TransactionStatus::Idle => ("idle_session_timeout", "57P05", "idle-session"),
-            TransactionStatus::Open | TransactionStatus::Failed => ("idle_in_transaction_session_timeout", "25P03", "idle-in-transaction"),
+            TransactionStatus::Open | TransactionStatus::Failed => {
+                ("idle_in_transaction_session_timeout", "25P03", "idle-in-transaction")
+            }
         };
         self.limit(variable, || {
-            Error::new(ErrorKind::Cancelled, SqlState(sqlstate), format!("terminating connection due to {what} timeout"))
+            Error::new(
+                ErrorKind::Cancelled,
+                SqlState(sqlstate),
+                format!("terminating connection due to {what} timeout"),
+            )
         })
     }
 
@@ -318,7 +340,10 @@ impl Session {
     /// The client's encoding, and how it wants values printed.
     pub fn text_settings(&self) -> (ClientEncoding, TextStyle) {
         let value = |name| self.variables.get(name).unwrap_or_default();
-        (ClientEncoding::named(value("client_encoding")).unwrap_or_default(), TextStyle::parse(text_style::SETTINGS.map(value)))
+        (
+            ClientEncoding::named(value("client_encoding")).unwrap_or_default(),
+            TextStyle::parse(text_style::SETTINGS.map(value)),
+        )
     }
 
     /// Name and value of the variables that Postgres reports with ParameterStatus (`server_version`, `client_encoding`, `TimeZone`, ...)
@@ -329,7 +354,11 @@ impl Session {
 
     /// Columns of a cursor that DECLARE opened: to the protocol it is a portal too.
     pub fn cursor_schema(&self, name: &str) -> Option<SchemaRef> {
-        self.cursors.get(name).map(QueryCursor::schema).or_else(|| self.feeds.get(name).map(FeedCursor::schema)).cloned()
+        self.cursors
+            .get(name)
+            .map(QueryCursor::schema)
+            .or_else(|| self.feeds.get(name).map(FeedCursor::schema))
+            .cloned()
     }
 
     /// Registers or removes a protocol-level prepared statement, for EXECUTE and DEALLOCATE.
@@ -363,7 +392,8 @@ impl Session {
             let timer = self.timer(prepared.kind());
             let time = self.transaction.statement_time();
             let cancel = self.entry.start_at(text, time);
-            let deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let deadline =
+                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
             let outcome = match cancel.check() {
                 Ok(()) => {
                     let protocol = self.protocol();
@@ -371,7 +401,13 @@ impl Session {
                         if failpoint::hit_labelled("session.execute", prepared.kind()) {
                             return Err(Error::internal("fail point"));
                         }
-                        crate::run::run(self, prepared, &crate::time_zone::from_client(parameters, &prepared.parameters)?, &cancel).await
+                        crate::run::run(
+                            self,
+                            prepared,
+                            &crate::time_zone::from_client(parameters, &prepared.parameters)?,
+                            &cancel,
+                        )
+                        .await
                     };
                     contained_future(protocol, time.scope(work)).await
                 }
@@ -384,14 +420,24 @@ impl Session {
             let streaming = has_rows.then(|| self.entry.start_streaming(deadline));
             self.entry.finish(&self.transaction);
             if matches!(prepared.kind(), "create" | "drop" | "store") {
-                self.frontend.audit().statement(self.entry.options(), prepared.statement.text(), outcome.as_ref().err());
+                self.frontend.audit().statement(
+                    self.entry.options(),
+                    prepared.statement.text(),
+                    outcome.as_ref().err(),
+                );
             }
             let notices = std::mem::take(&mut self.notices);
             if matches!(prepared.kind(), "set" | "transaction") {
                 self.entry.set_application(&self.variables);
             }
-            let outcome = self.for_client(outcome?.with_notices(notices)).contained(self.protocol());
-            let call = self.frontend.statements().call(self.user(), self.database(), prepared.shape(), timer.start);
+            let outcome =
+                self.for_client(outcome?.with_notices(notices)).contained(self.protocol());
+            let call = self.frontend.statements().call(
+                self.user(),
+                self.database(),
+                prepared.shape(),
+                timer.start,
+            );
             Ok(outcome.guarded_by((timer, streaming), call))
         })
     }
@@ -428,9 +474,11 @@ impl Session {
                 return Ok(());
             }
             let cancel = self.entry.continue_statement();
-            let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let _deadline =
+                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
             let protocol = self.protocol();
-            let ended = contained_future(protocol, crate::write::commit::end_block(self, &cancel)).await;
+            let ended =
+                contained_future(protocol, crate::write::commit::end_block(self, &cancel)).await;
             self.entry.finish(&self.transaction);
             self.entry.set_application(&self.variables);
             ended.map(|ended| self.notices.extend(ended.notices))
@@ -451,10 +499,16 @@ impl Session {
         columns: &'a [usize],
     ) -> BoxFuture<'a, Result<Option<KeyLookupRows>>> {
         Box::pin(async move {
-            let cancel = self.entry.start(&format!("lookup in {}", relation.name), &self.transaction);
+            let cancel =
+                self.entry.start(&format!("lookup in {}", relation.name), &self.transaction);
             let _timer = self.timer("lookup");
-            let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let result = contained_future(self.protocol(), crate::run::lookup::lookup(self, relation, key, columns, &cancel)).await;
+            let _deadline =
+                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let result = contained_future(
+                self.protocol(),
+                crate::run::lookup::lookup(self, relation, key, columns, &cancel),
+            )
+            .await;
             self.entry.finish(&self.transaction);
             result
         })
@@ -462,12 +516,22 @@ impl Session {
 
     /// Inserts rows into a table as INSERT would (defaults, coercion, constraints, commit): for REST ingestion. `columns` names the target column of each
     /// of the batch's columns. Returns the number of rows and their epoch.
-    pub fn insert<'a>(&'a mut self, table: &'a str, columns: &'a [String], rows: RecordBatch) -> BoxFuture<'a, Result<(u64, Epoch)>> {
+    pub fn insert<'a>(
+        &'a mut self,
+        table: &'a str,
+        columns: &'a [String],
+        rows: RecordBatch,
+    ) -> BoxFuture<'a, Result<(u64, Epoch)>> {
         Box::pin(async move {
             let cancel = self.entry.start(&format!("INSERT INTO {table}"), &self.transaction);
             let _timer = self.timer("insert");
-            let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let result = contained_future(self.protocol(), crate::run::copy::insert(self, table, columns, rows, &cancel)).await;
+            let _deadline =
+                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let result = contained_future(
+                self.protocol(),
+                crate::run::copy::insert(self, table, columns, rows, &cancel),
+            )
+            .await;
             self.entry.finish(&self.transaction);
             result
         })
@@ -482,10 +546,16 @@ impl Session {
         request: IdempotentRequest<'a>,
     ) -> BoxFuture<'a, Result<IdempotentInsert>> {
         Box::pin(async move {
-            let cancel = self.entry.start(&format!("INSERT INTO {}", table.name), &self.transaction);
+            let cancel =
+                self.entry.start(&format!("INSERT INTO {}", table.name), &self.transaction);
             let _timer = self.timer("insert");
-            let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let result = contained_future(self.protocol(), idempotency::insert(self, table, columns, rows, request, &cancel)).await;
+            let _deadline =
+                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let result = contained_future(
+                self.protocol(),
+                idempotency::insert(self, table, columns, rows, request, &cancel),
+            )
+            .await;
             self.entry.finish(&self.transaction);
             result
         })
@@ -494,7 +564,11 @@ impl Session {
     /// The epoch at which a relation would be read; equal epochs imply equal rows. `None` if it is not stored.
     pub async fn epoch_of(&mut self, relation: &Relation) -> Result<Option<Epoch>> {
         let cancel = self.entry.start(&format!("epoch of {}", relation.name), &self.transaction);
-        let epoch = contained_future(self.protocol(), crate::run::lookup::epoch_of(self, relation, &cancel)).await;
+        let epoch = contained_future(
+            self.protocol(),
+            crate::run::lookup::epoch_of(self, relation, &cancel),
+        )
+        .await;
         self.entry.finish(&self.transaction);
         epoch
     }
@@ -509,8 +583,13 @@ impl Session {
         Box::pin(async move {
             let cancel = self.entry.continue_statement();
             let time = self.transaction.statement_time();
-            let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let result = contained_future(self.protocol(), time.scope(crate::run::copy::copy_in(self, copy, rows, &cancel))).await;
+            let _deadline =
+                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let result = contained_future(
+                self.protocol(),
+                time.scope(crate::run::copy::copy_in(self, copy, rows, &cancel)),
+            )
+            .await;
             if result.is_err() {
                 self.transaction.fail();
             }

@@ -69,7 +69,11 @@ struct AppliedDdl {
 }
 
 impl SessionCatalog {
-    pub fn new(coordinator: Arc<dyn MetaClient>, projections: Arc<DatabaseCatalogs>, database: String) -> Self {
+    pub fn new(
+        coordinator: Arc<dyn MetaClient>,
+        projections: Arc<DatabaseCatalogs>,
+        database: String,
+    ) -> Self {
         SessionCatalog { coordinator, projections, database, draft: Mutex::default() }
     }
 
@@ -80,7 +84,9 @@ impl SessionCatalog {
             let base = draft.simulated.clone().unwrap_or_else(|| self.coordinator.catalog());
             if applied.base.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &base)) {
                 match eddyline_raft_meta::preview_catalog(&base, &draft.changes) {
-                    Ok(stored) => (applied.stored, applied.projected, draft.conflict) = (stored, None, None),
+                    Ok(stored) => {
+                        (applied.stored, applied.projected, draft.conflict) = (stored, None, None)
+                    }
                     Err(error) => draft.conflict = Some(error),
                 }
                 applied.base = Some(base);
@@ -91,7 +97,10 @@ impl SessionCatalog {
 
     /// The catalog of all databases, including staged relations, for lookups by ID.
     pub fn stored(&self) -> Arc<Catalog> {
-        self.refreshed().applied.as_ref().map_or_else(|| self.coordinator.catalog(), |applied| applied.stored.clone())
+        self.refreshed()
+            .applied
+            .as_ref()
+            .map_or_else(|| self.coordinator.catalog(), |applied| applied.stored.clone())
     }
 
     /// Cached plans are valid while this is unchanged.
@@ -116,8 +125,13 @@ impl SessionCatalog {
         draft.conflict.clone().map_or(Ok(()), Err)?;
         let committed = draft.simulated.clone().unwrap_or_else(|| self.coordinator.catalog());
         let (base, before) =
-            draft.applied.as_ref().map_or((Some(&committed), &committed), |applied| (applied.base.as_ref(), &applied.stored));
-        let (base, stored) = (base.cloned(), eddyline_raft_meta::preview_catalog(before, std::slice::from_ref(&change))?);
+            draft.applied.as_ref().map_or((Some(&committed), &committed), |applied| {
+                (applied.base.as_ref(), &applied.stored)
+            });
+        let (base, stored) = (
+            base.cloned(),
+            eddyline_raft_meta::preview_catalog(before, std::slice::from_ref(&change))?,
+        );
         draft.applied = Some(AppliedDdl { base, stored, projected: None });
         draft.changes.push(change);
         Ok(())
@@ -145,7 +159,8 @@ impl SessionCatalog {
     /// In a dry run, adds a relation as if it had been built.
     pub fn simulate(&self, new: &eddyline_raft_meta::command::NewRelation) -> Result<ObjectId> {
         let mut draft = self.draft.lock();
-        let simulated = draft.simulated.as_mut().ok_or_else(|| Error::internal("there is no dry run"))?;
+        let simulated =
+            draft.simulated.as_mut().ok_or_else(|| Error::internal("there is no dry run"))?;
         let (catalog, id) = eddyline_raft_meta::preview_relation(simulated, new)?;
         *simulated = catalog;
         Ok(id)
@@ -157,14 +172,28 @@ impl SessionCatalog {
         let mut printed = HashMap::new();
         let mut shown = catalog.clone();
         for relation in catalog.relations.values().filter(|relation| relation.query.is_some()) {
-            let basis: Vec<_> = relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).chain([relation]).cloned().collect();
-            let cached = known.remove(&relation.id).filter(|known| known.basis == basis).map(|known| known.relation);
-            if let Some(relation) = cached.or_else(|| eddyline_sql::with_current_names(relation, catalog, &self.database).map(Arc::new)) {
+            let basis: Vec<_> = relation
+                .depends_on
+                .iter()
+                .filter_map(|id| catalog.relations.get(id))
+                .chain([relation])
+                .cloned()
+                .collect();
+            let cached = known
+                .remove(&relation.id)
+                .filter(|known| known.basis == basis)
+                .map(|known| known.relation);
+            if let Some(relation) = cached.or_else(|| {
+                eddyline_sql::with_current_names(relation, catalog, &self.database).map(Arc::new)
+            }) {
                 shown.relations.insert(relation.id, relation.clone());
                 printed.insert(relation.id, PrintedDefinition { basis, relation });
             }
         }
-        self.projections.printed.lock().extend((!printed.is_empty()).then(|| (self.database.clone(), printed)));
+        self.projections
+            .printed
+            .lock()
+            .extend((!printed.is_empty()).then(|| (self.database.clone(), printed)));
         shown
     }
 
@@ -185,19 +214,35 @@ impl SessionCatalog {
             return Vec::new();
         }
         (draft.serial, draft.conflict) = (draft.serial + 1, None);
-        draft.applied = draft.applied.take().filter(|_| kept > 0).map(|applied| AppliedDdl { base: None, ..applied });
+        draft.applied = draft
+            .applied
+            .take()
+            .filter(|_| kept > 0)
+            .map(|applied| AppliedDdl { base: None, ..applied });
         draft.changes.split_off(kept)
     }
 
     /// Advances a sequence that has uncommitted changes in this transaction; `None` for any other sequence.
-    pub fn advance<T>(&self, id: ObjectId, change: impl FnOnce(&Catalog) -> Result<(Sequence, Sequence, T)>) -> Option<Result<T>> {
+    pub fn advance<T>(
+        &self,
+        id: ObjectId,
+        change: impl FnOnce(&Catalog) -> Result<(Sequence, Sequence, T)>,
+    ) -> Option<Result<T>> {
         let mut draft = self.refreshed();
         let is_meant = |change: &CatalogChange| matches!(change, CatalogChange::SetSequence { relation, .. } if *relation == id);
         draft.changes.iter().rfind(|change| is_meant(change))?;
         Some(change(&draft.applied.as_ref()?.stored).and_then(|(from, to, result)| {
-            self.apply(&mut draft, CatalogChange::SetSequence { relation: id, from: Box::new(from), to: Box::new(to.clone()) })?;
+            self.apply(
+                &mut draft,
+                CatalogChange::SetSequence {
+                    relation: id,
+                    from: Box::new(from),
+                    to: Box::new(to.clone()),
+                },
+            )?;
             // Coalesce consecutive calls.
-            if let [.., CatalogChange::SetSequence { relation, to: earlier, .. }, _] = draft.changes.as_mut_slice()
+            if let [.., CatalogChange::SetSequence { relation, to: earlier, .. }, _] =
+                draft.changes.as_mut_slice()
                 && *relation == id
             {
                 **earlier = to;
@@ -225,7 +270,10 @@ impl Drop for DryRunGuard {
 impl ClusterView for SessionCatalog {
     fn catalog(&self) -> Arc<Catalog> {
         match &mut self.refreshed().applied {
-            Some(applied) => applied.projected.get_or_insert_with(|| applied.stored.projected(&self.database)).clone(),
+            Some(applied) => applied
+                .projected
+                .get_or_insert_with(|| applied.stored.projected(&self.database))
+                .clone(),
             None => self.projections.of(self.coordinator.catalog(), &self.database),
         }
     }

@@ -15,16 +15,30 @@ const SAMPLING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Session {
     fn latest_reader(&self, relation: ObjectId) -> Option<RelationReader> {
-        RelationReader::new(&self.frontend.serving().pin_in(&*self.view, &[relation], ReadFreshness::Latest).ok()?, relation).ok()
+        RelationReader::new(
+            &self
+                .frontend
+                .serving()
+                .pin_in(&*self.view, &[relation], ReadFreshness::Latest)
+                .ok()?,
+            relation,
+        )
+        .ok()
     }
 
     pub(crate) fn is_large(&self, relation: ObjectId) -> bool {
-        self.latest_reader(relation).is_some_and(|reader| reader.row_versions().is_ok_and(|rows| rows as f64 >= MIN_ROWS))
+        self.latest_reader(relation)
+            .is_some_and(|reader| reader.row_versions().is_ok_and(|rows| rows as f64 >= MIN_ROWS))
     }
 
     /// Adds the relation to `unsampled` if its statistics are missing or stale.
-    pub(crate) fn statistics(&self, relation: ObjectId, unsampled: &mut BTreeSet<ObjectId>) -> Option<Arc<RelationStatistics>> {
-        let (statistics, is_fresh) = self.frontend.serving().statistics().cached(&self.latest_reader(relation)?).unzip();
+    pub(crate) fn statistics(
+        &self,
+        relation: ObjectId,
+        unsampled: &mut BTreeSet<ObjectId>,
+    ) -> Option<Arc<RelationStatistics>> {
+        let (statistics, is_fresh) =
+            self.frontend.serving().statistics().cached(&self.latest_reader(relation)?).unzip();
         if is_fresh != Some(true) {
             unsampled.insert(relation);
         }
@@ -33,8 +47,11 @@ impl Session {
 
     /// A failure only leaves the planner without statistics. Whoever reads the relation reports it.
     pub(crate) async fn sample(&self, relations: &BTreeSet<ObjectId>) {
-        let readers = Vec::from_iter(relations.iter().filter_map(|relation| self.latest_reader(*relation)));
-        let loads = Vec::from_iter(readers.iter().map(|reader| self.frontend.serving().statistics().load(reader)));
+        let readers =
+            Vec::from_iter(relations.iter().filter_map(|relation| self.latest_reader(*relation)));
+        let loads = Vec::from_iter(
+            readers.iter().map(|reader| self.frontend.serving().statistics().load(reader)),
+        );
         clock::timeout(SAMPLING_TIMEOUT, futures::future::join_all(loads)).await;
     }
 }

@@ -11,7 +11,9 @@ use crate::run::{copy, idempotency};
 use crate::session::Session;
 use crate::write::request::CommitRequest;
 use crate::write::{commit, constraints, locks, statement};
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, StringArray, UInt32Array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, StringArray, UInt32Array,
+};
 use arrow::compute::take_record_batch;
 use arrow::datatypes::{DataType, Int64Type};
 use eddyline_connect::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams};
@@ -40,24 +42,44 @@ const BATCH_ROWS: usize = 1 << 15;
 const BACKFILL_POLL: Duration = Duration::from_millis(50);
 
 /// Opens the writer of a sink whose target is a table.
-pub fn open_table_sink(frontend: &Frontend, opening: SinkWriterParams) -> Result<Box<dyn SinkWriter>> {
-    let (table, columns) = opening.spec.target_table().ok_or_else(|| Error::internal("the sink has no table"))?;
+pub fn open_table_sink(
+    frontend: &Frontend,
+    opening: SinkWriterParams,
+) -> Result<Box<dyn SinkWriter>> {
+    let (table, columns) =
+        opening.spec.target_table().ok_or_else(|| Error::internal("the sink has no table"))?;
     let spec = opening.spec.clone();
     let catalog = frontend.catalog();
-    let watermarked = catalog.relations.get(&table).and_then(|table| Some((table, table.time.watermark.as_ref()?.column)));
+    let watermarked = catalog
+        .relations
+        .get(&table)
+        .and_then(|table| Some((table, table.time.watermark.as_ref()?.column)));
     let time_column = watermarked.and_then(|(table, column)| {
         let at = columns.iter().position(|target| *target == column)?;
-        has_same_unit(&spec.columns.get(at)?.data_type, &table.columns[column].data_type).then_some(at)
+        has_same_unit(&spec.columns.get(at)?.data_type, &table.columns[column].data_type)
+            .then_some(at)
     });
-    let progress = WatermarkProgress { time_column, event_time: ENDED, highest: UNKNOWN, released: UNKNOWN };
+    let progress =
+        WatermarkProgress { time_column, event_time: ENDED, highest: UNKNOWN, released: UNKNOWN };
     let defers = watermarked.is_some() && catalog.codec >= EVENT_TIME_CODEC;
-    let writer = TableSinkWriter { frontend: frontend.clone(), opening, table, columns, stored: None, defers, latest: None, progress };
+    let writer = TableSinkWriter {
+        frontend: frontend.clone(),
+        opening,
+        table,
+        columns,
+        stored: None,
+        defers,
+        latest: None,
+        progress,
+    };
     eddyline_connect::throttled(&spec, Box::new(writer))
 }
 
 /// Whether assignment keeps a time's integer value.
 fn has_same_unit(from: &DataType, to: &DataType) -> bool {
-    matches!((from, to), (DataType::Timestamp(..), DataType::Timestamp(..))) || from.is_integer() && to.is_integer() || from == to
+    matches!((from, to), (DataType::Timestamp(..), DataType::Timestamp(..)))
+        || from.is_integer() && to.is_integer()
+        || from == to
 }
 
 struct TableSinkWriter {
@@ -115,54 +137,95 @@ struct TargetTable {
 impl TableSinkWriter {
     /// The table as it is now, if the sink's owner may still write it.
     fn target(&self) -> Result<TargetTable> {
-        let (table, desc) = self.frontend.serving().pin(&[self.table], ReadFreshness::Latest)?.relation(self.table)?;
+        let (table, desc) = self
+            .frontend
+            .serving()
+            .pin(&[self.table], ReadFreshness::Latest)?
+            .relation(self.table)?;
         let catalog = self.frontend.catalog();
-        let sink = catalog.relations.get(&self.opening.relation).ok_or_else(|| Error::unavailable("the sink is not in the catalog"))?;
+        let sink = catalog
+            .relations
+            .get(&self.opening.relation)
+            .ok_or_else(|| Error::unavailable("the sink is not in the catalog"))?;
         let owner = catalog.acting_owner(sink);
-        let may = |right: Privilege| catalog.has_privilege(owner, right, &PrivilegeObject::Relation(self.table));
-        if !may(Privilege::Insert) || self.opening.mode == SinkMode::Upserts && !may(Privilege::Delete) {
-            return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for table {}", table.name)));
+        let may = |right: Privilege| {
+            catalog.has_privilege(owner, right, &PrivilegeObject::Relation(self.table))
+        };
+        if !may(Privilege::Insert)
+            || self.opening.mode == SinkMode::Upserts && !may(Privilege::Delete)
+        {
+            return Err(Error::user(
+                SqlState::INSUFFICIENT_PRIVILEGE,
+                format!("permission denied for table {}", table.name),
+            ));
         }
         let (database, schema) = split_schema(&table.schema_name);
         let mut session = idempotency::internal_session(&self.frontend, database)?;
         session.variables.set("on_duplicate_key", "overwrite")?;
-        let names: Vec<String> = self.columns.iter().map(|at| table.columns[*at].name.clone()).collect();
-        let copy = copy::bind_columns(&session, &format!("{}.{}", copy::quoted(schema), copy::quoted(&table.name)), &names)?;
-        if let Some((_, sequence)) =
-            copy.numbered.iter().find(|(_, sequence)| !catalog.may_use_default_sequence(owner, self.table, *sequence))
+        let names: Vec<String> =
+            self.columns.iter().map(|at| table.columns[*at].name.clone()).collect();
+        let copy = copy::bind_columns(
+            &session,
+            &format!("{}.{}", copy::quoted(schema), copy::quoted(&table.name)),
+            &names,
+        )?;
+        if let Some((_, sequence)) = copy
+            .numbered
+            .iter()
+            .find(|(_, sequence)| !catalog.may_use_default_sequence(owner, self.table, *sequence))
         {
-            let name = catalog.relations.get(sequence).map_or("", |sequence| sequence.name.as_str());
-            return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for sequence {name}")));
+            let name =
+                catalog.relations.get(sequence).map_or("", |sequence| sequence.name.as_str());
+            return Err(Error::user(
+                SqlState::INSUFFICIENT_PRIVILEGE,
+                format!("permission denied for sequence {name}"),
+            ));
         }
         let may_replace = may(Privilege::Update) || self.opening.mode == SinkMode::Upserts;
         Ok(TargetTable { session, table, desc, copy, cancel: CancelToken::default(), may_replace })
     }
 
     /// The last change of each key, checked against the table's constraints.
-    async fn prepare(&self, target: &TargetTable, changes: &SinkChanges) -> Result<PreparedChanges> {
+    async fn prepare(
+        &self,
+        target: &TargetTable,
+        changes: &SinkChanges,
+    ) -> Result<PreparedChanges> {
         let take = |rows: Vec<u32>| take_record_batch(&changes.rows, &UInt32Array::from(rows));
-        let mut puts: Vec<u32> =
-            (0..changes.kinds.len() as u32).filter(|row| changes.kinds.value(*row as usize) != change::SKIPPED).collect();
+        let mut puts: Vec<u32> = (0..changes.kinds.len() as u32)
+            .filter(|row| changes.kinds.value(*row as usize) != change::SKIPPED)
+            .collect();
         let mut deletes = BinaryArray::from_iter_values::<&[u8], _>([]);
         if changes.kinds.values().contains(&change::DELETE) {
             let rows = take(puts.clone())?;
-            let column = |at: &usize| assign(rows.column(*at), &target.table.columns[self.columns[*at]].data_type);
+            let column = |at: &usize| {
+                assign(rows.column(*at), &target.table.columns[self.columns[*at]].data_type)
+            };
             let columns = self.opening.key.iter().map(column).collect::<Result<Vec<_>>>()?;
             let keys = target.desc.key_codec()?.encode(&columns, rows.num_rows())?;
             let last: BTreeMap<&[u8], u32> = keys.iter().flatten().zip(puts).collect();
             let is_delete = |row: u32| changes.kinds.value(row as usize) == change::DELETE;
-            deletes = BinaryArray::from_iter_values(last.iter().filter(|(_, row)| is_delete(**row)).map(|(key, _)| key));
+            deletes = BinaryArray::from_iter_values(
+                last.iter().filter(|(_, row)| is_delete(**row)).map(|(key, _)| key),
+            );
             puts = last.into_values().filter(|row| !is_delete(*row)).collect();
         }
-        let inserts = copy::new_rows(&target.session, &target.copy, take(puts)?, &target.cancel).await?.1;
+        let inserts =
+            copy::new_rows(&target.session, &target.copy, take(puts)?, &target.cancel).await?.1;
         from_given(&target.table, inserts.clone(), &target.cancel)?;
         let (table, rows) = (&target.table, with_row_id(&target.table, &inserts)?);
-        table.rules.checks.iter().try_for_each(|check| eddyline_serving::write::constraints::check_rows(table, check, &rows))?;
+        table.rules.checks.iter().try_for_each(|check| {
+            eddyline_serving::write::constraints::check_rows(table, check, &rows)
+        })?;
         Ok(PreparedChanges { inserts, deletes })
     }
 
     /// Finds the rows that the table rejects, by bisection.
-    async fn rejected(&self, target: &TargetTable, changes: &SinkChanges) -> Result<Vec<(usize, Error)>> {
+    async fn rejected(
+        &self,
+        target: &TargetTable,
+        changes: &SinkChanges,
+    ) -> Result<Vec<(usize, Error)>> {
         let (mut open, mut rejected) = (vec![(0, changes.kinds.len())], Vec::new());
         while let Some((from, count)) = open.pop() {
             match self.prepare(target, &changes.part(from, count)).await {
@@ -176,7 +239,12 @@ impl TableSinkWriter {
     }
 
     /// Locks a row among the table's request keys and adds its new value to the transaction. Returns the value that it had.
-    async fn exchange(&self, target: &mut TargetTable, name: &str, value: impl FnOnce(Option<i64>) -> Option<i64>) -> Result<Option<i64>> {
+    async fn exchange(
+        &self,
+        target: &mut TargetTable,
+        name: &str,
+        value: impl FnOnce(Option<i64>) -> Option<i64>,
+    ) -> Result<Option<i64>> {
         let keys = idempotency::keys_of(&self.frontend, &target.table).await?;
         let serving = self.frontend.serving();
         let desc = serving.pin(&[keys.id], ReadFreshness::Latest)?.relation(keys.id)?.1;
@@ -185,11 +253,19 @@ impl TableSinkWriter {
         let stored = desc.key_codec()?.encode(std::slice::from_ref(&key), 1)?;
         let mut held = locks::none(&target.session);
         locks::rows(&target.session, &mut held, keys.id, Some(&stored), &target.cancel).await?;
-        let (_, found) = RelationReader::new(&serving.pin(&[keys.id], ReadFreshness::Latest)?, keys.id)?.get(&stored, &[2]).await?;
+        let (_, found) =
+            RelationReader::new(&serving.pin(&[keys.id], ReadFreshness::Latest)?, keys.id)?
+                .get(&stored, &[2])
+                .await?;
         let before = found.column(0).as_primitive::<Int64Type>().iter().next().flatten();
         let number = |n: Option<i64>| Arc::new(Int64Array::from(vec![n])) as ArrayRef;
         // The maximum timestamp keeps the row from expiring.
-        let row = [("key", key.clone()), ("body", key), ("rows", number(value(before))), ("at", number(Some(i64::MAX)))];
+        let row = [
+            ("key", key.clone()),
+            ("body", key),
+            ("rows", number(value(before))),
+            ("at", number(Some(i64::MAX))),
+        ];
         let written = from_given(&keys, RecordBatch::try_from_iter(row)?, &target.cancel)?;
         target.session.transaction.keep(held);
         constraints::collect(&mut target.session, &keys, &written.changes).await?;
@@ -202,9 +278,15 @@ impl TableSinkWriter {
         if !prepared.deletes.is_empty() {
             let mut held = locks::none(session);
             locks::rows(session, &mut held, table.id, Some(&prepared.deletes), cancel).await?;
-            let reader = RelationReader::new(&self.frontend.serving().pin(&[table.id], ReadFreshness::Latest)?, table.id)?;
-            let (found, rows) = reader.get(&prepared.deletes, &(0..table.columns.len()).collect::<Vec<_>>()).await?;
-            let changes = DmlChanges::new(Vec::new(), vec![Chunk::new(rows, vec![-1; found.len()].into())?]);
+            let reader = RelationReader::new(
+                &self.frontend.serving().pin(&[table.id], ReadFreshness::Latest)?,
+                table.id,
+            )?;
+            let (found, rows) = reader
+                .get(&prepared.deletes, &(0..table.columns.len()).collect::<Vec<_>>())
+                .await?;
+            let changes =
+                DmlChanges::new(Vec::new(), vec![Chunk::new(rows, vec![-1; found.len()].into())?]);
             locks::removal(session, &mut held, table.id, &changes, cancel).await?;
             session.transaction.keep(held);
             constraints::collect(session, table, &changes).await?;
@@ -213,7 +295,11 @@ impl TableSinkWriter {
     }
 
     /// Writes a batch and its position in one transaction.
-    async fn apply(&mut self, TableSinkBatch { mut target, prepared, end }: TableSinkBatch, watermark: WatermarkEffect) -> Result<()> {
+    async fn apply(
+        &mut self,
+        TableSinkBatch { mut target, prepared, end }: TableSinkBatch,
+        watermark: WatermarkEffect,
+    ) -> Result<()> {
         target.session.begin_text();
         if self.exchange(&mut target, &self.opening.name, |_| Some(end)).await? != self.stored {
             return Err(Error::unavailable("another writer of this sink has written to the table"));
@@ -226,7 +312,11 @@ impl TableSinkWriter {
     }
 
     fn is_backfilling(&self) -> bool {
-        self.frontend.catalog().jobs.get(&self.opening.relation.into()).is_none_or(|job| job.status == JobStatus::Creating)
+        self.frontend
+            .catalog()
+            .jobs
+            .get(&self.opening.relation.into())
+            .is_none_or(|job| job.status == JobStatus::Creating)
     }
 
     fn read_position(&mut self, first: i64) -> BoxFuture<'_, Result<Option<i64>>> {
@@ -238,11 +328,15 @@ impl TableSinkWriter {
             let mut target = self.target()?;
             // An earlier writer's transaction may be in flight. It is in the same queue, so it is decided when this one commits.
             target.session.begin_text();
-            self.exchange(&mut target, &format!("{} opened", self.opening.name), |times| Some(times.unwrap_or(0) + 1)).await?;
+            self.exchange(&mut target, &format!("{} opened", self.opening.name), |times| {
+                Some(times.unwrap_or(0) + 1)
+            })
+            .await?;
             commit::end_block(&mut target.session, &target.cancel).await?;
             // This transaction only reads: it is not committed.
             target.session.begin_text();
-            self.stored = self.exchange(&mut target, &self.opening.name, |position| position).await?;
+            self.stored =
+                self.exchange(&mut target, &self.opening.name, |position| position).await?;
             Ok(Some(self.stored.unwrap_or(first)))
         })
     }
@@ -256,13 +350,18 @@ impl TableSinkWriter {
             let prepared = match self.prepare(&target, &changes).await {
                 Err(error) if is_row_error(&error) => {
                     let rejected = self.rejected(&target, &changes).await?;
-                    return if rejected.is_empty() { Err(error) } else { Ok(SinkWriteOutcome::RejectedRows(rejected)) };
+                    return if rejected.is_empty() {
+                        Err(error)
+                    } else {
+                        Ok(SinkWriteOutcome::RejectedRows(rejected))
+                    };
                 }
                 prepared => prepared?,
             };
             if let Some(column) = self.progress.time_column {
-                self.progress.highest =
-                    self.progress.highest.max(arrow::compute::max(&integers(changes.rows.column(column))?).unwrap_or(UNKNOWN));
+                self.progress.highest = self.progress.highest.max(
+                    arrow::compute::max(&integers(changes.rows.column(column))?).unwrap_or(UNKNOWN),
+                );
             }
             let batch = TableSinkBatch { target, prepared, end: changes.end };
             if self.defers {
@@ -278,12 +377,21 @@ impl TableSinkWriter {
         Box::pin(async move {
             let WatermarkProgress { event_time, highest, released, .. } = self.progress;
             let catalog = self.frontend.catalog();
-            let sinks = catalog.relations.values().filter(|sink| sink.target_table() == Some(self.table)).map(|sink| sink.id).collect();
-            let watermark = WatermarkEffect::Release { sink: self.opening.relation, event_time, sinks };
+            let sinks = catalog
+                .relations
+                .values()
+                .filter(|sink| sink.target_table() == Some(self.table))
+                .map(|sink| sink.id)
+                .collect();
+            let watermark =
+                WatermarkEffect::Release { sink: self.opening.relation, event_time, sinks };
             if let Some(batch) = self.latest.take() {
                 self.apply(batch, watermark).await?;
             } else if self.defers && released < highest.min(event_time) {
-                let request = CommitRequest::unlocked(self.table, DmlChanges { watermark, ..DmlChanges::default() });
+                let request = CommitRequest::unlocked(
+                    self.table,
+                    DmlChanges { watermark, ..DmlChanges::default() },
+                );
                 request.commit(&self.target()?.session, &CancelToken::default()).await?;
             }
             self.progress.released = event_time;
@@ -307,7 +415,10 @@ impl SinkWriter for TableSinkWriter {
         SinkBatching { rows: BATCH_ROWS, is_transactional: self.defers, ..SinkBatching::default() }
     }
 
-    fn write<'a: 'f, 'f>(&'a mut self, changes: SinkChanges) -> BoxFuture<'f, Result<SinkWriteOutcome>> {
+    fn write<'a: 'f, 'f>(
+        &'a mut self,
+        changes: SinkChanges,
+    ) -> BoxFuture<'f, Result<SinkWriteOutcome>> {
         self.write_changes(changes)
     }
 
@@ -316,7 +427,11 @@ impl SinkWriter for TableSinkWriter {
         self.progress.event_time = own.map_or(ENDED, |(_, time)| *time);
     }
 
-    fn commit<'a: 'f, 'f>(&'a mut self, _end: i64, _epoch: eddyline_types::Epoch) -> BoxFuture<'f, Result<()>> {
+    fn commit<'a: 'f, 'f>(
+        &'a mut self,
+        _end: i64,
+        _epoch: eddyline_types::Epoch,
+    ) -> BoxFuture<'f, Result<()>> {
         self.commit_epoch()
     }
 }

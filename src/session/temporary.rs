@@ -22,7 +22,8 @@ pub(crate) async fn drop_schema(coordinator: &dyn MetaClient, schema: &str) -> R
     if !catalog.schemas.iter().any(|s| s == schema) {
         return Ok(());
     }
-    let relations: Vec<ObjectId> = catalog.relations.values().filter(|r| r.schema_name == schema).map(|r| r.id).collect();
+    let relations: Vec<ObjectId> =
+        catalog.relations.values().filter(|r| r.schema_name == schema).map(|r| r.id).collect();
     if !relations.is_empty() {
         coordinator.drop_relations(relations, true).await?;
     }
@@ -39,7 +40,10 @@ impl Frontend {
         }
         let catalog = self.catalog();
         let prefix = prefix(self.node());
-        let wanted = |s: &&String| eddyline_protocol::database::split_schema(s).1.starts_with(&prefix) && of.is_none_or(|of| *s == of);
+        let wanted = |s: &&String| {
+            eddyline_protocol::database::split_schema(s).1.starts_with(&prefix)
+                && of.is_none_or(|of| *s == of)
+        };
         let schemas: Vec<String> = catalog.schemas.iter().filter(wanted).cloned().collect();
         if schemas.is_empty() {
             return;

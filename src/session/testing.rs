@@ -15,7 +15,9 @@ use eddyline_protocol::catalog::JobStatus;
 use eddyline_protocol::control::{DmlChanges, DmlSink, WriteReceipt};
 use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::{Catalog, Frontier, Frontiers, StoreVersion, VersionDelta};
-use eddyline_raft_meta::command::{ChangeOutcome as MetaOutcome, MetaChange, MetaCommand, NewRelation};
+use eddyline_raft_meta::command::{
+    ChangeOutcome as MetaOutcome, MetaChange, MetaCommand, NewRelation,
+};
 use eddyline_raft_meta::state::MetaState;
 use eddyline_raft_meta::{MetaReply, MetaRequest};
 use eddyline_serving::system::SystemState;
@@ -71,8 +73,12 @@ impl MetaClient for FakeCluster {
 
     async fn request(&self, request: MetaRequest) -> Result<MetaReply> {
         match request {
-            MetaRequest::OpenGate { jobs, .. } => return Ok(MetaReply::Generations(jobs.into_iter().map(|job| (job, 0)).collect())),
-            MetaRequest::CloseGate { changes, .. } => self.change_catalog(CatalogChange::Batch(changes.unwrap_or_default())).await?,
+            MetaRequest::OpenGate { jobs, .. } => {
+                return Ok(MetaReply::Generations(jobs.into_iter().map(|job| (job, 0)).collect()));
+            }
+            MetaRequest::CloseGate { changes, .. } => {
+                self.change_catalog(CatalogChange::Batch(changes.unwrap_or_default())).await?
+            }
             _ => {}
         }
         Ok(MetaReply::Done)
@@ -81,7 +87,8 @@ impl MetaClient for FakeCluster {
     async fn create(&self, _: u64, new: NewRelation) -> Result<ObjectId> {
         let id = self.state.lock().meta.next_object;
         self.apply(MetaChange::CreateRelation(Box::new(new)))?;
-        self.apply(MetaChange::SetJobStatus { jobs: vec![JobId(id)], status: JobStatus::Running }).map(|()| ObjectId(id))
+        self.apply(MetaChange::SetJobStatus { jobs: vec![JobId(id)], status: JobStatus::Running })
+            .map(|()| ObjectId(id))
     }
 
     async fn drop_relations(&self, ids: Vec<ObjectId>, _: bool) -> Result<()> {
@@ -101,8 +108,18 @@ impl MetaClient for FakeCluster {
     }
 
     async fn wait_committed(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()> {
-        let is_lost = self.state.lock().frontiers.jobs.get(&job).is_some_and(|now| now.generation > generation && now.committed < epoch);
-        if is_lost { Err(Error::user(SqlState::SERIALIZATION_FAILURE, "the epoch was rolled back")) } else { Ok(()) }
+        let is_lost = self
+            .state
+            .lock()
+            .frontiers
+            .jobs
+            .get(&job)
+            .is_some_and(|now| now.generation > generation && now.committed < epoch);
+        if is_lost {
+            Err(Error::user(SqlState::SERIALIZATION_FAILURE, "the epoch was rolled back"))
+        } else {
+            Ok(())
+        }
     }
 
     async fn backup(&self) -> Result<(Arc<StoreVersion>, Vec<u8>)> {
@@ -139,29 +156,48 @@ impl DmlSink for FakeCluster {
 impl FakeCluster {
     fn apply(&self, change: MetaChange) -> Result<()> {
         let mut state = self.state.lock();
-        if let Some(MetaOutcome::Rejected(refusal)) = state.meta.apply(&MetaCommand { term: 0, changes: vec![change] }, 0).pop() {
+        if let Some(MetaOutcome::Rejected(refusal)) =
+            state.meta.apply(&MetaCommand { term: 0, changes: vec![change] }, 0).pop()
+        {
             return Err(refusal.to_error());
         }
         state.catalog = state.meta.catalog.clone();
-        state.catalog.jobs.values().flat_map(|job| &job.graph.tables).for_each(|table| self.store.register(table));
+        state
+            .catalog
+            .jobs
+            .values()
+            .flat_map(|job| &job.graph.tables)
+            .for_each(|table| self.store.register(table));
         state.advance();
         Ok(())
     }
 
-    fn put(&self, state: &mut FakeClusterState, relation: ObjectId, changes: &DmlChanges) -> Result<()> {
+    fn put(
+        &self,
+        state: &mut FakeClusterState,
+        relation: ObjectId,
+        changes: &DmlChanges,
+    ) -> Result<()> {
         let catalog = state.catalog.clone();
         let relation = &catalog.relations[&relation];
-        let desc = catalog.table(relation.table.expect("a table has rows")).expect("its description");
+        let desc =
+            catalog.table(relation.table.expect("a table has rows")).expect("its description");
         let mut after: BTreeMap<Vec<u8>, (RecordBatch, bool)> = BTreeMap::new();
         let mut put = |batch: &RecordBatch, delete: bool| {
-            let columns: Vec<ArrayRef> = desc.key_columns().iter().map(|c| batch.column(*c).clone()).collect();
-            let keys = desc.key_codec().expect("a codec").encode(&columns, batch.num_rows()).expect("keys");
+            let columns: Vec<ArrayRef> =
+                desc.key_columns().iter().map(|c| batch.column(*c).clone()).collect();
+            let keys = desc
+                .key_codec()
+                .expect("a codec")
+                .encode(&columns, batch.num_rows())
+                .expect("keys");
             for i in 0..batch.num_rows() {
                 after.insert(keys.value(i).to_vec(), (batch.slice(i, 1), delete));
             }
         };
         for chunk in &changes.changes {
-            let batch = RecordBatch::try_new(desc.schema.clone(), chunk.batch().columns().to_vec()).expect("stored rows");
+            let batch = RecordBatch::try_new(desc.schema.clone(), chunk.batch().columns().to_vec())
+                .expect("stored rows");
             put(&batch, chunk.weight(0) < 0);
         }
         for chunk in &changes.inserts {
@@ -169,14 +205,18 @@ impl FakeCluster {
             if let Some(position) = relation.columns.iter().position(|c| c.hidden) {
                 let from = state.row_id;
                 state.row_id += chunk.num_rows() as i64;
-                columns.insert(position, Arc::new(Int64Array::from_iter_values(from..state.row_id)));
+                columns
+                    .insert(position, Arc::new(Int64Array::from_iter_values(from..state.row_id)));
             }
             put(&RecordBatch::try_new(desc.schema.clone(), columns).expect("new rows"), false);
         }
         let keys = BinaryArray::from_iter_values(after.keys());
         let tombstones = BooleanArray::from_iter(after.values().map(|(_, deleted)| Some(*deleted)));
         let rows = concat_batches(&desc.schema, after.values().map(|(row, _)| row))?;
-        self.store.write(Epoch(state.epoch + 1), TableWrite { table: desc.id, keys, rows, tombstones: Some(tombstones) })
+        self.store.write(
+            Epoch(state.epoch + 1),
+            TableWrite { table: desc.id, keys, rows, tombstones: Some(tombstones) },
+        )
     }
 }
 
@@ -186,8 +226,12 @@ impl SystemState for EmptySystemState {}
 
 async fn frontend() -> (Frontend, Arc<FakeCluster>) {
     let objects = eddyline_objects::ObjectStorage::open("memory://").expect("memory");
-    let config =
-        StoreConfig { block_size_bytes: 4096, block_cache_bytes: 1 << 20, shared_buffer_bytes: 64 << 20, ..StoreConfig::default() };
+    let config = StoreConfig {
+        block_size_bytes: 4096,
+        block_cache_bytes: 1 << 20,
+        shared_buffer_bytes: 64 << 20,
+        ..StoreConfig::default()
+    };
     let store = Store::open(objects, config, Arc::default()).await.expect("a store");
     let cluster = Arc::new(FakeCluster { store: store.clone(), state: Mutex::default() });
     let parts = FrontendParts {
@@ -225,8 +269,16 @@ async fn shown(outcome: StatementOutcome) -> Result<String> {
     let options = FormatOptions::new().with_null("NULL");
     let mut lines = Vec::new();
     for batch in &batches {
-        let columns: Vec<_> = batch.columns().iter().map(|c| ArrayFormatter::try_new(c, &options).expect("text")).collect();
-        lines.extend((0..batch.num_rows()).map(|i| columns.iter().map(|c| c.value(i).to_string()).collect::<Vec<_>>().join("|")));
+        let columns: Vec<_> = batch
+            .columns()
+            .iter()
+            .map(|c| ArrayFormatter::try_new(c, &options).expect("text"))
+            .collect();
+        lines.extend(
+            (0..batch.num_rows()).map(|i| {
+                columns.iter().map(|c| c.value(i).to_string()).collect::<Vec<_>>().join("|")
+            }),
+        );
     }
     Ok(lines.join("\n"))
 }
@@ -258,18 +310,34 @@ async fn fails(session: &mut Session, sql: &str) -> Error {
 #[tokio::test]
 async fn rows_are_inserted_changed_and_deleted() {
     let (mut s, _) = session().await;
-    assert_eq!(ok(&mut s, "CREATE TABLE t (id BIGINT PRIMARY KEY, name VARCHAR, n INT DEFAULT 7)").await.0, "CREATE TABLE");
+    assert_eq!(
+        ok(&mut s, "CREATE TABLE t (id BIGINT PRIMARY KEY, name VARCHAR, n INT DEFAULT 7)").await.0,
+        "CREATE TABLE"
+    );
     assert_eq!(ok(&mut s, "INSERT INTO t VALUES (1, 'a', 1), (2, 'b', 2)").await.0, "INSERT 0 2");
-    assert_eq!(rows(&mut s, "INSERT INTO t (id, name) VALUES (3, 'c') RETURNING id, n + 1").await, "3|8");
+    assert_eq!(
+        rows(&mut s, "INSERT INTO t (id, name) VALUES (3, 'c') RETURNING id, n + 1").await,
+        "3|8"
+    );
     assert_eq!(rows(&mut s, "SELECT * FROM t ORDER BY id").await, "1|a|1\n2|b|2\n3|c|7");
     assert_eq!(ok(&mut s, "INSERT INTO t VALUES (1, 'z', 9)").await.0, "INSERT 0 1");
-    assert_eq!(rows(&mut s, "SELECT name FROM t WHERE id = 1").await, "z", "an existing key is overwritten");
+    assert_eq!(
+        rows(&mut s, "SELECT name FROM t WHERE id = 1").await,
+        "z",
+        "an existing key is overwritten"
+    );
     assert_eq!(ok(&mut s, "UPDATE t SET n = n * 10 WHERE id > 1").await.0, "UPDATE 2");
     assert_eq!(rows(&mut s, "UPDATE t SET name = 'y' WHERE id = 2 RETURNING *").await, "2|y|20");
     assert_eq!(ok(&mut s, "DELETE FROM t WHERE n = 70").await.0, "DELETE 1");
     assert_eq!(rows(&mut s, "SELECT id, n FROM t ORDER BY 1").await, "1|9\n2|20");
-    assert_eq!(fails(&mut s, "INSERT INTO t VALUES (NULL, 'x', 1)").await.sqlstate(), SqlState::NOT_NULL_VIOLATION);
-    assert_eq!(fails(&mut s, "UPDATE t SET id = 1 WHERE id = 2").await.sqlstate(), SqlState::UNIQUE_VIOLATION);
+    assert_eq!(
+        fails(&mut s, "INSERT INTO t VALUES (NULL, 'x', 1)").await.sqlstate(),
+        SqlState::NOT_NULL_VIOLATION
+    );
+    assert_eq!(
+        fails(&mut s, "UPDATE t SET id = 1 WHERE id = 2").await.sqlstate(),
+        SqlState::UNIQUE_VIOLATION
+    );
     assert_eq!(ok(&mut s, "UPDATE t SET id = 5 WHERE id = 2").await.0, "UPDATE 1");
     assert_eq!(rows(&mut s, "SELECT id FROM t ORDER BY 1").await, "1\n5");
     assert_eq!(ok(&mut s, "DROP TABLE t").await.0, "DROP TABLE");
@@ -279,7 +347,11 @@ async fn rows_are_inserted_changed_and_deleted() {
 #[tokio::test]
 async fn a_table_without_a_key_keeps_equal_rows_apart() {
     let (mut s, _) = session().await;
-    ok(&mut s, "CREATE TABLE log (x INT, y VARCHAR); INSERT INTO log VALUES (1, 'a'), (1, 'a'), (2, 'b')").await;
+    ok(
+        &mut s,
+        "CREATE TABLE log (x INT, y VARCHAR); INSERT INTO log VALUES (1, 'a'), (1, 'a'), (2, 'b')",
+    )
+    .await;
     assert_eq!(rows(&mut s, "SELECT * FROM log ORDER BY x").await, "1|a\n1|a\n2|b");
     assert_eq!(ok(&mut s, "DELETE FROM log WHERE x = 1").await.0, "DELETE 2");
     assert_eq!(rows(&mut s, "SELECT count(*) FROM log").await, "1");
@@ -291,20 +363,29 @@ async fn prepared_statements_follow_the_catalog() {
     ok(&mut s, "CREATE TABLE t (id BIGINT PRIMARY KEY, v VARCHAR); INSERT INTO t VALUES (42, 'x'), (43, 'y')").await;
     let statement = s.parse("SELECT v FROM t WHERE id = $1").expect("a statement").remove(0);
     let prepared = s.prepare(&statement, &[]).await.expect("bound");
-    assert_eq!((prepared.parameters.as_slice(), prepared.kind()), (&[DataType::Int64][..], "lookup"));
+    assert_eq!(
+        (prepared.parameters.as_slice(), prepared.kind()),
+        (&[DataType::Int64][..], "lookup")
+    );
     for (id, v) in [(42, "x"), (43, "y"), (44, "")] {
         let parameters: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(vec![id]))];
         let outcome = s.execute(&prepared, &parameters).await.expect("rows");
         assert!(outcome.epoch.is_some());
         assert_eq!(shown(outcome).await.expect("rows"), v);
     }
-    assert_eq!(s.execute(&prepared, &[]).await.err().map(|e| e.sqlstate()), Some(SqlState::PROTOCOL_VIOLATION));
+    assert_eq!(
+        s.execute(&prepared, &[]).await.err().map(|e| e.sqlstate()),
+        Some(SqlState::PROTOCOL_VIOLATION)
+    );
     ok(&mut s, "CREATE TABLE other (id BIGINT)").await;
     let parameters: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(vec![42]))];
     assert!(s.execute(&prepared, &parameters).await.is_ok(), "another relation changes nothing");
     ok(&mut s, "DROP TABLE t; CREATE TABLE t (id BIGINT PRIMARY KEY, v INT)").await;
     let changed = s.execute(&prepared, &parameters).await.err().expect("v is no text any more");
-    assert_eq!((changed.sqlstate(), changed.message()), (SqlState::FEATURE_NOT_SUPPORTED, "cached plan must not change result type"));
+    assert_eq!(
+        (changed.sqlstate(), changed.message()),
+        (SqlState::FEATURE_NOT_SUPPORTED, "cached plan must not change result type")
+    );
 }
 
 #[tokio::test]
@@ -313,10 +394,19 @@ async fn sql_level_statements_and_cursors() {
     ok(&mut s, "CREATE TABLE t (id BIGINT PRIMARY KEY); INSERT INTO t SELECT * FROM generate_series(1, 10)").await;
     ok(&mut s, "PREPARE more AS SELECT id FROM t WHERE id > $1 ORDER BY id").await;
     assert_eq!(rows(&mut s, "EXECUTE more (8)").await, "9\n10");
-    assert_eq!(fails(&mut s, "PREPARE more AS SELECT 1").await.sqlstate(), SqlState::DUPLICATE_PREPARED);
+    assert_eq!(
+        fails(&mut s, "PREPARE more AS SELECT 1").await.sqlstate(),
+        SqlState::DUPLICATE_PREPARED
+    );
     ok(&mut s, "DEALLOCATE more").await;
-    assert_eq!(fails(&mut s, "EXECUTE more (8)").await.sqlstate(), SqlState::INVALID_STATEMENT_NAME);
-    assert_eq!(fails(&mut s, "DECLARE c CURSOR FOR SELECT id FROM t").await.sqlstate(), SqlState::NO_ACTIVE_TRANSACTION);
+    assert_eq!(
+        fails(&mut s, "EXECUTE more (8)").await.sqlstate(),
+        SqlState::INVALID_STATEMENT_NAME
+    );
+    assert_eq!(
+        fails(&mut s, "DECLARE c CURSOR FOR SELECT id FROM t").await.sqlstate(),
+        SqlState::NO_ACTIVE_TRANSACTION
+    );
     ok(&mut s, "BEGIN; DECLARE c CURSOR FOR SELECT id FROM t ORDER BY id").await;
     assert_eq!(ok(&mut s, "FETCH 2 FROM c").await, ("FETCH 2".into(), "1\n2".into()));
     assert_eq!(rows(&mut s, "FETCH 3 FROM c").await, "3\n4\n5");
@@ -332,7 +422,11 @@ async fn a_block_is_written_at_commit_or_not_at_all() {
     ok(&mut s, "BEGIN; INSERT INTO t VALUES (2, 2); INSERT INTO t VALUES (2, 3), (3, 3)").await;
     assert_eq!(s.transaction_status(), TransactionStatus::Open);
     assert_eq!(cluster.state.lock().epoch, epoch, "nothing is written before COMMIT");
-    assert_eq!(rows(&mut s, "SELECT * FROM t ORDER BY id").await, "1|1\n2|3\n3|3", "the block reads what it has changed");
+    assert_eq!(
+        rows(&mut s, "SELECT * FROM t ORDER BY id").await,
+        "1|1\n2|3\n3|3",
+        "the block reads what it has changed"
+    );
     assert_eq!(fails(&mut s, "SELECT nothing").await.sqlstate(), SqlState::UNDEFINED_COLUMN);
     assert_eq!(s.transaction_status(), TransactionStatus::Failed);
     assert_eq!(fails(&mut s, "SELECT 1").await.sqlstate(), SqlState::IN_FAILED_TRANSACTION);
@@ -346,7 +440,11 @@ async fn a_block_is_written_at_commit_or_not_at_all() {
 
     ok(&mut s, "BEGIN; INSERT INTO t VALUES (7, 7)").await;
     assert!(s.parse("SELEC 1").is_err());
-    assert_eq!(s.transaction_status(), TransactionStatus::Failed, "a syntax error fails the block too");
+    assert_eq!(
+        s.transaction_status(),
+        TransactionStatus::Failed,
+        "a syntax error fails the block too"
+    );
     ok(&mut s, "ROLLBACK").await;
     assert_eq!(s.transaction_status(), TransactionStatus::Idle);
     assert_eq!(rows(&mut s, "SELECT count(*) FROM t").await, "2");
@@ -363,11 +461,23 @@ async fn variables_are_set_shown_and_reset() {
     ok(&mut s, "RESET read_freshness").await;
     assert_eq!(rows(&mut s, "SHOW read_freshness").await, "latest");
     assert_eq!(fails(&mut s, "SHOW nonsense").await.sqlstate(), SqlState::UNDEFINED_OBJECT);
-    assert!(rows(&mut s, "SHOW ALL").await.lines().any(|l| l.starts_with("search_path|\"$user\", public|")));
+    assert!(
+        rows(&mut s, "SHOW ALL")
+            .await
+            .lines()
+            .any(|l| l.starts_with("search_path|\"$user\", public|"))
+    );
     let statement = s.parse("COMMIT").expect("a statement").remove(0);
     let outcome = s.run(&statement).await.expect("a warning only");
-    assert_eq!((outcome.notices[0].severity, outcome.notices[0].sqlstate), (NoticeSeverity::Warning, "25P01"));
-    assert!(s.reported_variables().iter().any(|(name, value)| *name == "session_authorization" && value == "root"));
+    assert_eq!(
+        (outcome.notices[0].severity, outcome.notices[0].sqlstate),
+        (NoticeSeverity::Warning, "25P01")
+    );
+    assert!(
+        s.reported_variables()
+            .iter()
+            .any(|(name, value)| *name == "session_authorization" && value == "root")
+    );
     assert!(rows(&mut s, "EXPLAIN SELECT 1").await.lines().count() > 0);
 }
 
@@ -375,9 +485,15 @@ async fn variables_are_set_shown_and_reset() {
 async fn sessions_are_counted_listed_and_cancelled() {
     let (frontend, _) = frontend().await;
     let mut all: Vec<Session> = (0..3).map(|_| frontend.open(options()).expect("room")).collect();
-    assert_eq!(frontend.open(options()).err().map(|e| e.sqlstate()), Some(SqlState::TOO_MANY_CONNECTIONS));
     assert_eq!(
-        frontend.open(SessionOptions { database: "x".into(), ..options() }).err().map(|e| e.sqlstate()),
+        frontend.open(options()).err().map(|e| e.sqlstate()),
+        Some(SqlState::TOO_MANY_CONNECTIONS)
+    );
+    assert_eq!(
+        frontend
+            .open(SessionOptions { database: "x".into(), ..options() })
+            .err()
+            .map(|e| e.sqlstate()),
         Some(SqlState::INVALID_CATALOG_NAME)
     );
     assert_eq!(rows(&mut all[0], "SELECT count(*) FROM eddy_catalog.sessions").await, "3");
@@ -385,7 +501,11 @@ async fn sessions_are_counted_listed_and_cancelled() {
     assert!(frontend.cancel(key));
     key.secret ^= 1;
     assert!(!frontend.cancel(key));
-    assert_eq!(rows(&mut all[1], "SELECT 1").await, "1", "a cancel that comes too early hits nothing");
+    assert_eq!(
+        rows(&mut all[1], "SELECT 1").await,
+        "1",
+        "a cancel that comes too early hits nothing"
+    );
     all.clear();
     assert!(frontend.sessions().is_empty());
 }
@@ -395,13 +515,21 @@ async fn a_statement_ends_at_its_deadline() {
     let (mut s, _) = session().await;
     ok(&mut s, "SET statement_timeout = 50").await;
     let slow = "SELECT count(*) FROM generate_series(1, 100000000) a(x), generate_series(1, 1000) b(y) WHERE x + y < 0";
-    let error =
-        tokio::time::timeout(std::time::Duration::from_secs(20), run(&mut s, slow)).await.expect("it ends").expect_err("it is cancelled");
-    assert_eq!((error.sqlstate(), error.message()), (SqlState::QUERY_CANCELED, "canceling statement due to statement timeout"));
+    let error = tokio::time::timeout(std::time::Duration::from_secs(20), run(&mut s, slow))
+        .await
+        .expect("it ends")
+        .expect_err("it is cancelled");
+    assert_eq!(
+        (error.sqlstate(), error.message()),
+        (SqlState::QUERY_CANCELED, "canceling statement due to statement timeout")
+    );
     // The next statement has a deadline of its own, which a busy machine may miss too.
     let deadline = eddyline_env::clock::now() + std::time::Duration::from_secs(60);
     while let Err(error) = run(&mut s, "SELECT 1").await {
-        assert!(error.sqlstate() == SqlState::QUERY_CANCELED && eddyline_env::clock::now() < deadline, "{error}");
+        assert!(
+            error.sqlstate() == SqlState::QUERY_CANCELED && eddyline_env::clock::now() < deadline,
+            "{error}"
+        );
     }
 }
 
@@ -424,7 +552,10 @@ async fn a_reader_is_told_once_when_what_it_saw_was_rolled_back() {
     let delta = {
         let state = cluster.state.lock();
         let tables = state.catalog.jobs.values().flat_map(|job| &job.graph.tables);
-        VersionDelta { committed: tables.map(|table| (table.id, Epoch(state.epoch))).collect(), ..VersionDelta::default() }
+        VersionDelta {
+            committed: tables.map(|table| (table.id, Epoch(state.epoch))).collect(),
+            ..VersionDelta::default()
+        }
     };
     cluster.store.install(Arc::new(StoreVersion::default().apply(&delta).expect("a version")));
     for generation in 1..3 {
@@ -438,17 +569,28 @@ async fn rows_come_in_without_sql_too() {
     let (mut s, _) = session().await;
     ok(&mut s, "CREATE TABLE t (id BIGINT PRIMARY KEY, v VARCHAR DEFAULT 'none')").await;
     let schema = Arc::new(Schema::new(vec![Field::new("id", DataType::Utf8, true)]));
-    let batch = RecordBatch::try_new(schema, vec![Arc::new(StringArray::from(vec!["1", "2"])) as ArrayRef]).expect("rows");
+    let batch =
+        RecordBatch::try_new(schema, vec![Arc::new(StringArray::from(vec!["1", "2"])) as ArrayRef])
+            .expect("rows");
     let (count, epoch) = s.insert("t", &["id".into()], batch).await.expect("inserted");
     assert_eq!((count, epoch > Epoch::ZERO), (2, true));
     assert_eq!(rows(&mut s, "SELECT * FROM t ORDER BY 1").await, "1|none\n2|none");
     let copy = s.parse("COPY t (v, id) FROM STDIN").expect("a statement").remove(0);
     let outcome = s.run(&copy).await.expect("COPY starts");
     let copy = outcome.copy_in.expect("rows are asked for");
-    let schema = Arc::new(Schema::new(vec![Field::new("v", DataType::Utf8, true), Field::new("id", DataType::Int64, true)]));
-    let columns: Vec<ArrayRef> = vec![Arc::new(StringArray::from(vec![Some("x"), None])), Arc::new(Int64Array::from(vec![3, 4]))];
+    let schema = Arc::new(Schema::new(vec![
+        Field::new("v", DataType::Utf8, true),
+        Field::new("id", DataType::Int64, true),
+    ]));
+    let columns: Vec<ArrayRef> = vec![
+        Arc::new(StringArray::from(vec![Some("x"), None])),
+        Arc::new(Int64Array::from(vec![3, 4])),
+    ];
     let batch = RecordBatch::try_new(schema, columns).expect("rows");
-    assert_eq!(s.copy_in(&copy, Box::pin(futures::stream::iter([Ok(batch)]))).await.expect("copied").0, 2);
+    assert_eq!(
+        s.copy_in(&copy, Box::pin(futures::stream::iter([Ok(batch)]))).await.expect("copied").0,
+        2
+    );
     assert_eq!(rows(&mut s, "SELECT v FROM t WHERE id > 2 ORDER BY id").await, "x\nNULL");
 }
 
@@ -457,17 +599,29 @@ async fn psql_and_drivers_are_answered() {
     let (mut s, _) = session().await;
     ok(&mut s, "CREATE TABLE t (id BIGINT PRIMARY KEY, v VARCHAR)").await;
     assert!(rows(&mut s, "SELECT version()").await.starts_with("PostgreSQL 15"));
-    assert_eq!(rows(&mut s, "SELECT current_schema(), current_user, current_database()").await, "public|root|dev");
-    assert_eq!(rows(&mut s, "SELECT relname, relkind FROM pg_catalog.pg_class WHERE relname = 't'").await, "t|r");
+    assert_eq!(
+        rows(&mut s, "SELECT current_schema(), current_user, current_database()").await,
+        "public|root|dev"
+    );
+    assert_eq!(
+        rows(&mut s, "SELECT relname, relkind FROM pg_catalog.pg_class WHERE relname = 't'").await,
+        "t|r"
+    );
     assert_eq!(
         rows(&mut s, "SELECT column_name FROM information_schema.columns WHERE table_name = 't' ORDER BY ordinal_position").await,
         "id\nv"
     );
     assert_eq!(rows(&mut s, "SELECT name, kind FROM eddy_catalog.jobs").await, "t|table");
-    let statement = s.parse("SELECT oid::bigint FROM pg_class WHERE relname = $1").expect("a statement").remove(0);
+    let statement = s
+        .parse("SELECT oid::bigint FROM pg_class WHERE relname = $1")
+        .expect("a statement")
+        .remove(0);
     let prepared = s.prepare(&statement, &[]).await.expect("bound");
     let parameters: Vec<ArrayRef> = vec![Arc::new(StringArray::from(vec!["t"]))];
-    assert_eq!(shown(s.execute(&prepared, &parameters).await.expect("rows")).await.expect("rows"), "16385");
+    assert_eq!(
+        shown(s.execute(&prepared, &parameters).await.expect("rows")).await.expect("rows"),
+        "16385"
+    );
 }
 
 /// The introspection queries of psql, drivers and tools.
@@ -494,14 +648,20 @@ async fn psql_finds_relations_columns_and_indexes() {
           (SELECT pg_catalog.pg_get_expr(d.adbin, d.adrelid, true) FROM pg_catalog.pg_attrdef d
            WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum AND a.atthasdef), a.attnotnull
         FROM pg_catalog.pg_attribute a WHERE a.attrelid = '16385' AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
-    assert_eq!(rows(&mut s, describe).await, "k|bigint|NULL|true\ns|text|'x'::text|true\nv|integer|NULL|false");
+    assert_eq!(
+        rows(&mut s, describe).await,
+        "k|bigint|NULL|true\ns|text|'x'::text|true\nv|integer|NULL|false"
+    );
     let indexes = "SELECT c2.relname, i.indisprimary, pg_catalog.pg_get_indexdef(i.indexrelid, 0, true),
           pg_catalog.pg_get_constraintdef(con.oid, true), contype
         FROM pg_catalog.pg_class c, pg_catalog.pg_class c2, pg_catalog.pg_index i
           LEFT JOIN pg_catalog.pg_constraint con ON (conrelid = i.indrelid AND conindid = i.indexrelid AND contype IN ('p','u','x'))
         WHERE c.oid = '16385' AND c.oid = i.indrelid AND i.indexrelid = c2.oid ORDER BY i.indisprimary DESC, c2.relname";
     let shown = rows(&mut s, indexes).await;
-    assert!(shown.contains("USING btree (k, s)") && shown.contains("PRIMARY KEY (k, s)"), "{shown}");
+    assert!(
+        shown.contains("USING btree (k, s)") && shown.contains("PRIMARY KEY (k, s)"),
+        "{shown}"
+    );
 }
 
 #[tokio::test]
@@ -516,12 +676,29 @@ async fn clients_learn_about_server_and_session() {
         3
     );
     assert_eq!(rows(&mut s, "SELECT datname FROM pg_catalog.pg_database").await, "dev");
-    assert!(rows(&mut s, "SELECT 'public.t'::regclass::oid, count(*), count(*) FROM pg_catalog.pg_type").await.starts_with("16385|"));
+    assert!(
+        rows(
+            &mut s,
+            "SELECT 'public.t'::regclass::oid, count(*), count(*) FROM pg_catalog.pg_type"
+        )
+        .await
+        .starts_with("16385|")
+    );
     let columns = "SELECT table_name, column_name, data_type FROM information_schema.columns WHERE table_name = 't' AND column_name = 's'";
     assert_eq!(rows(&mut s, columns).await, "t|s|text");
-    let statement = s.parse("SELECT oid, oid, relname AS \"Name\" FROM pg_class").expect("a statement").remove(0);
+    let statement = s
+        .parse("SELECT oid, oid, relname AS \"Name\" FROM pg_class")
+        .expect("a statement")
+        .remove(0);
     let prepared = s.prepare(&statement, &[]).await.expect("bound");
-    let names: Vec<_> = prepared.result.as_ref().expect("columns").fields().iter().map(|f| f.name().clone()).collect();
+    let names: Vec<_> = prepared
+        .result
+        .as_ref()
+        .expect("columns")
+        .fields()
+        .iter()
+        .map(|f| f.name().clone())
+        .collect();
     assert_eq!(names, ["oid", "oid", "Name"], "as the client wrote them");
 }
 
@@ -560,17 +737,24 @@ async fn cursors_stop_at_their_ends_and_scroll_when_told() {
         assert_eq!(rows(&mut s, statement).await, expected, "{statement}");
     }
     assert_eq!(ok(&mut s, "MOVE BACKWARD 2 IN d").await, ("MOVE 2".into(), "".into()));
-    assert_eq!(fails(&mut s, "FETCH PRIOR FROM c").await.sqlstate(), SqlState::NOT_IN_PREREQUISITE_STATE);
+    assert_eq!(
+        fails(&mut s, "FETCH PRIOR FROM c").await.sqlstate(),
+        SqlState::NOT_IN_PREREQUISITE_STATE
+    );
     ok(&mut s, "ROLLBACK").await;
 }
 
 #[tokio::test]
 async fn arguments_of_execute_are_assigned_and_never_become_null() {
     let (mut s, _) = session().await;
-    ok(&mut s, "CREATE TABLE a (id INT PRIMARY KEY, v INT); INSERT INTO a VALUES (1, 1), (2, 2)").await;
+    ok(&mut s, "CREATE TABLE a (id INT PRIMARY KEY, v INT); INSERT INTO a VALUES (1, 1), (2, 2)")
+        .await;
     ok(&mut s, "PREPARE del (int) AS DELETE FROM a WHERE id = $1 OR $1 IS NULL; PREPARE up (int) AS UPDATE a SET v = $1").await;
     assert_eq!(fails(&mut s, "EXECUTE del('zz')").await.sqlstate(), SqlState::INVALID_TEXT);
-    assert_eq!(fails(&mut s, "EXECUTE up(3000000000)").await.sqlstate(), SqlState::NUMERIC_OUT_OF_RANGE);
+    assert_eq!(
+        fails(&mut s, "EXECUTE up(3000000000)").await.sqlstate(),
+        SqlState::NUMERIC_OUT_OF_RANGE
+    );
     assert_eq!(fails(&mut s, "EXECUTE up(true)").await.sqlstate(), SqlState::DATATYPE_MISMATCH);
     ok(&mut s, "EXECUTE up(1.6)").await;
     assert_eq!(rows(&mut s, "SELECT * FROM a ORDER BY id").await, "1|2\n2|2");

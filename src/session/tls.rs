@@ -56,7 +56,11 @@ impl ServerTls {
     /// Reads the files.
     pub fn load(files: ClientTls) -> Result<Arc<Self>> {
         let changed = written(&files);
-        let current = CurrentCertificate { identity: Arc::new(identity(&files)?), looked: clock::now(), changed };
+        let current = CurrentCertificate {
+            identity: Arc::new(identity(&files)?),
+            looked: clock::now(),
+            changed,
+        };
         Ok(Arc::new(ServerTls { files, current: Mutex::new(current) }))
     }
 
@@ -78,7 +82,9 @@ impl ServerTls {
                         tracing::info!(certificate = %self.files.certificate.display(), "reloaded TLS certificate");
                         (current.identity, current.changed) = (Arc::new(identity), changed);
                     }
-                    Err(error) => tracing::warn!(%error, "could not reload TLS certificate; keeping the old one"),
+                    Err(error) => {
+                        tracing::warn!(%error, "could not reload TLS certificate; keeping the old one")
+                    }
                 }
             }
         }
@@ -92,7 +98,8 @@ impl ServerTls {
 }
 
 fn written(files: &ClientTls) -> ModificationTimes {
-    [&files.certificate, &files.key].map(|file| std::fs::metadata(file).and_then(|m| m.modified()).ok())
+    [&files.certificate, &files.key]
+        .map(|file| std::fs::metadata(file).and_then(|m| m.modified()).ok())
 }
 
 fn identity(files: &ClientTls) -> Result<TlsIdentity> {
@@ -109,11 +116,17 @@ fn identity(files: &ClientTls) -> Result<TlsIdentity> {
 fn config(files: &ClientTls, certificate: Arc<dyn ResolvesServerCert>) -> Result<ServerConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let failed = |e: rustls::Error| pem::unusable(&files.certificate, &e);
-    let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions().map_err(failed)?;
+    let builder = ServerConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()
+        .map_err(failed)?;
     let builder = match &files.authority {
         None => builder.with_no_client_auth(),
         Some(file) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(pem::authorities(file)?), provider).build();
+            let verifier = WebPkiClientVerifier::builder_with_provider(
+                Arc::new(pem::authorities(file)?),
+                provider,
+            )
+            .build();
             builder.with_client_cert_verifier(verifier.map_err(|e| pem::unusable(file, &e))?)
         }
     };
@@ -127,7 +140,12 @@ fn parts(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
         0..0x80 => (usize::from(*length), rest),
         long => {
             let (digits, rest) = rest.split_at_checked(usize::from(long & 0x7f))?;
-            (digits.iter().try_fold(0usize, |sum, digit| Some(sum.checked_mul(256)? + usize::from(*digit)))?, rest)
+            (
+                digits.iter().try_fold(0usize, |sum, digit| {
+                    Some(sum.checked_mul(256)? + usize::from(*digit))
+                })?,
+                rest,
+            )
         }
     };
     rest.split_at_checked(length)
@@ -181,15 +199,32 @@ mod tests {
     fn certificates_are_hashed_as_they_are_signed() {
         let signed = |algorithm: &[u8]| {
             let value = |tag: u8, inner: &[u8]| [&[tag, 0x81, inner.len() as u8], inner].concat();
-            value(0x30, &[value(0x30, &[7; 130]), value(0x30, &value(6, algorithm)), value(3, &[0])].concat())
+            value(
+                0x30,
+                &[value(0x30, &[7; 130]), value(0x30, &value(6, algorithm)), value(3, &[0])]
+                    .concat(),
+            )
         };
-        for (algorithm, length) in
-            [([ECDSA, &[3, 2]].concat(), 32), ([ECDSA, &[3, 3]].concat(), 48), ([RSA, &[5]].concat(), 32), ([RSA, &[13]].concat(), 64)]
-        {
-            assert_eq!(end_point(&signed(&algorithm)).map(|hash| hash.len()), Some(length), "{algorithm:?}");
+        for (algorithm, length) in [
+            ([ECDSA, &[3, 2]].concat(), 32),
+            ([ECDSA, &[3, 3]].concat(), 48),
+            ([RSA, &[5]].concat(), 32),
+            ([RSA, &[13]].concat(), 64),
+        ] {
+            assert_eq!(
+                end_point(&signed(&algorithm)).map(|hash| hash.len()),
+                Some(length),
+                "{algorithm:?}"
+            );
         }
         assert_eq!(end_point(&signed(&[0x2b, 0x65, 0x70])), None, "Ed25519 has a hash of its own");
-        for wrong in [&[][..], &[0x30], &[0x30, 0x84, 255, 255, 255, 255], &[0x30, 0xff, 1], &[0x30, 2, 0x30, 9]] {
+        for wrong in [
+            &[][..],
+            &[0x30],
+            &[0x30, 0x84, 255, 255, 255, 255],
+            &[0x30, 0xff, 1],
+            &[0x30, 2, 0x30, 9],
+        ] {
             assert_eq!(end_point(wrong), None);
         }
     }

@@ -34,12 +34,24 @@ pub(crate) fn user_of<'a>(catalog: &'a Catalog, text: &str) -> Option<&'a str> {
 }
 
 /// CREATE TOKEN. The token is returned once and cannot be retrieved later.
-pub(crate) async fn create(session: &mut Session, new: &CreateToken, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn create(
+    session: &mut Session,
+    new: &CreateToken,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     const TAG: &str = "CREATE TOKEN";
     let text = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()?));
     let created_ms = clock::unix_millis();
     let expires_ms = new.expires_ms.unwrap_or(Some(created_ms + LIFETIME_MS));
-    let token = AccessToken { user: new.user.clone(), digest: digest_of(&text), created_ms, expires_ms };
-    crate::ddl::change_one(session, CatalogChange::CreateToken(new.name.clone(), token), TAG, false, cancel).await?;
+    let token =
+        AccessToken { user: new.user.clone(), digest: digest_of(&text), created_ms, expires_ms };
+    crate::ddl::change_one(
+        session,
+        CatalogChange::CreateToken(new.name.clone(), token),
+        TAG,
+        false,
+        cancel,
+    )
+    .await?;
     texts(TAG, &COLUMNS, vec![vec![text]])
 }

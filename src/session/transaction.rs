@@ -104,7 +104,8 @@ impl SessionTransaction {
     /// Begins an implicit transaction.
     pub fn begin_implicit(&mut self, read_only: bool, isolation: IsolationLevel) {
         if !self.open {
-            (self.open, self.implicit, self.read_only, self.isolation) = (true, true, Some(read_only), isolation);
+            (self.open, self.implicit, self.read_only, self.isolation) =
+                (true, true, Some(read_only), isolation);
             self.started_micros = Some(StatementTime::current().statement);
         }
     }
@@ -189,7 +190,13 @@ impl SessionTransaction {
     }
 
     /// Collects a statement's changes.
-    pub fn collect(&mut self, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges, held: MemoryCharge) -> Result<()> {
+    pub fn collect(
+        &mut self,
+        relation: &Arc<Relation>,
+        desc: &TableDesc,
+        changes: &DmlChanges,
+        held: MemoryCharge,
+    ) -> Result<()> {
         self.held.push(held);
         self.writes += 1;
         self.changes.add(relation, desc, changes)?;
@@ -225,10 +232,11 @@ impl SessionTransaction {
 
     /// The write set and the locks.
     pub fn into_writes(self) -> (WriteSet, Option<LockGuard>) {
-        let locks = self.locks.into_inner().into_iter().map(|(_, held)| held).reduce(|mut all, held| {
-            all.merge(held);
-            all
-        });
+        let locks =
+            self.locks.into_inner().into_iter().map(|(_, held)| held).reduce(|mut all, held| {
+                all.merge(held);
+                all
+            });
         (self.changes, locks)
     }
 
@@ -239,21 +247,33 @@ impl SessionTransaction {
 
     /// SAVEPOINT. Names may repeat: the newest counts.
     pub(crate) fn savepoint(&mut self, name: &str, session: SessionSavepoint) {
-        let (changes, deferred, exclusive) = (self.changes.clone(), self.deferred.clone(), self.exclusive.clone());
-        self.savepoints.push(Savepoint { name: name.to_owned(), changes, read_only: self.read_only, deferred, exclusive, session });
+        let (changes, deferred, exclusive) =
+            (self.changes.clone(), self.deferred.clone(), self.exclusive.clone());
+        self.savepoints.push(Savepoint {
+            name: name.to_owned(),
+            changes,
+            read_only: self.read_only,
+            deferred,
+            exclusive,
+            session,
+        });
     }
 
     fn find(&self, name: &str) -> Result<usize> {
         let found = self.savepoints.iter().rposition(|savepoint| savepoint.name == name);
-        found.ok_or_else(|| Error::user(SqlState("3B001"), format!("savepoint \"{name}\" does not exist")))
+        found.ok_or_else(|| {
+            Error::user(SqlState("3B001"), format!("savepoint \"{name}\" does not exist"))
+        })
     }
 
     /// ROLLBACK TO SAVEPOINT: keeps the savepoint, clears the failed state and releases later locks.
     pub(crate) fn rollback_to(&mut self, name: &str) -> Result<SessionSavepoint> {
         let at = self.find(name)?;
         self.savepoints.truncate(at + 1);
-        let Savepoint { changes, read_only, deferred, exclusive, session, .. } = &self.savepoints[at];
-        (self.changes, self.read_only, self.deferred, self.exclusive) = (changes.clone(), *read_only, deferred.clone(), exclusive.clone());
+        let Savepoint { changes, read_only, deferred, exclusive, session, .. } =
+            &self.savepoints[at];
+        (self.changes, self.read_only, self.deferred, self.exclusive) =
+            (changes.clone(), *read_only, deferred.clone(), exclusive.clone());
         self.locks.get_mut().retain(|(savepoints, _)| *savepoints <= at);
         self.failed.store(false, Ordering::Release);
         Ok(session.clone())
@@ -264,7 +284,10 @@ impl SessionTransaction {
         let at = self.find(name)?;
         self.read_only = self.savepoints[at].read_only;
         self.savepoints.truncate(at);
-        self.locks.get_mut().iter_mut().for_each(|(savepoints, _)| *savepoints = at.min(*savepoints));
+        self.locks
+            .get_mut()
+            .iter_mut()
+            .for_each(|(savepoints, _)| *savepoints = at.min(*savepoints));
         Ok(())
     }
 }
@@ -277,7 +300,11 @@ mod tests {
     fn a_failed_block_is_over_until_it_ends_or_goes_back() {
         let mut block = SessionTransaction::default();
         block.fail();
-        assert_eq!(block.status(), TransactionStatus::Idle, "a statement outside a block fails alone");
+        assert_eq!(
+            block.status(),
+            TransactionStatus::Idle,
+            "a statement outside a block fails alone"
+        );
         block.begin_implicit(true, IsolationLevel::default());
         assert_eq!((block.status(), block.is_open()), (TransactionStatus::Idle, true));
         assert!(block.make_explicit() && !block.make_explicit());
@@ -285,7 +312,10 @@ mod tests {
         block.savepoint("a", SessionSavepoint::default());
         block.savepoint("b", SessionSavepoint::default());
         block.fail();
-        assert_eq!(block.check_alive().expect_err("failed").sqlstate(), SqlState::IN_FAILED_TRANSACTION);
+        assert_eq!(
+            block.check_alive().expect_err("failed").sqlstate(),
+            SqlState::IN_FAILED_TRANSACTION
+        );
         block.rollback_to("a").expect("it is there");
         assert!(block.check_alive().is_ok() && block.release("b").is_err());
         block.fail();

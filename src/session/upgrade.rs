@@ -17,9 +17,16 @@ impl Frontend {
         self.mark_processing_times().await;
         let catalog = self.default_catalog();
         let status = JobStatus::Quarantined { reason: AWAITS_REBUILD.into() };
-        let awaits = |id: &ObjectId| catalog.jobs.get(&(*id).into()).is_some_and(|job| job.status == status);
-        for relations in recover::left(&catalog).into_iter().filter(|group| group.first().is_some_and(awaits)) {
-            let names: Vec<&str> = relations.iter().filter_map(|id| catalog.relations.get(id)).map(|r| r.name.as_str()).collect();
+        let awaits =
+            |id: &ObjectId| catalog.jobs.get(&(*id).into()).is_some_and(|job| job.status == status);
+        for relations in
+            recover::left(&catalog).into_iter().filter(|group| group.first().is_some_and(awaits))
+        {
+            let names: Vec<&str> = relations
+                .iter()
+                .filter_map(|id| catalog.relations.get(id))
+                .map(|r| r.name.as_str())
+                .collect();
             if let Err(error) = self.rebuild(relations).await {
                 tracing::error!(views = ?names, %error, "cannot rebuild views after the upgrade; they keep their old rows");
             }
@@ -37,7 +44,9 @@ impl Frontend {
             settings,
         };
         // Sinks are rebuilt too: that release had only `blackhole`, so nothing is delivered twice.
-        replace::rebuild(&mut self.open(options)?, relations, &CancelToken::default()).await.map(drop)
+        replace::rebuild(&mut self.open(options)?, relations, &CancelToken::default())
+            .await
+            .map(drop)
     }
 
     /// What fails is tried again at the next start.
@@ -54,7 +63,11 @@ impl Frontend {
     async fn repair_defaults(&self) -> Result<()> {
         for table in self.catalog().relations.values() {
             let Some((repaired, columns)) = repaired_defaults(table) else { continue };
-            let change = CatalogChange::AlterTable { relation: Box::new(repaired), graph: None, from: table.columns.clone() };
+            let change = CatalogChange::AlterTable {
+                relation: Box::new(repaired),
+                graph: None,
+                from: table.columns.clone(),
+            };
             match self.coordinator().change_catalog(change).await {
                 // Another frontend was first.
                 Err(error) if error.kind() == ErrorKind::Conflict => continue,

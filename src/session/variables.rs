@@ -48,8 +48,13 @@ pub(crate) struct VariablesSavepoint {
 
 impl SessionVariables {
     /// Applies built-in defaults, server defaults, then startup parameters. Errors: 42704 for an unknown name, 22023 for a bad value.
-    pub fn new(user: &str, defaults: &[(String, String)], given: &[(String, String)]) -> Result<Self> {
-        let mut values: BTreeMap<String, String> = SPECS.iter().map(|s| (s.name.to_owned(), s.default.to_owned())).collect();
+    pub fn new(
+        user: &str,
+        defaults: &[(String, String)],
+        given: &[(String, String)],
+    ) -> Result<Self> {
+        let mut values: BTreeMap<String, String> =
+            SPECS.iter().map(|s| (s.name.to_owned(), s.default.to_owned())).collect();
         values.insert("session_authorization".into(), user.to_owned());
         let mut variables = SessionVariables {
             values: Arc::new(values),
@@ -78,7 +83,9 @@ impl SessionVariables {
     }
 
     fn entry(&self, name: &str) -> Option<&(String, u64)> {
-        let entry = |(name, value): (&String, &String)| (name.clone(), (value.clone(), parse_millis(value).unwrap_or(0)));
+        let entry = |(name, value): (&String, &String)| {
+            (name.clone(), (value.clone(), parse_millis(value).unwrap_or(0)))
+        };
         let hashed = self.hashed.get_or_init(|| self.values.iter().map(entry).collect());
         hashed.get(name).or_else(|| hashed.get(canonical(name).as_str()))
     }
@@ -106,7 +113,9 @@ impl SessionVariables {
                 Ok(shards) if (1..=VNODE_COUNT as u32).contains(&shards) => Ok(shards),
                 _ => Err(Error::user(
                     SqlState::INVALID_PARAMETER_VALUE,
-                    format!("streaming_parallelism must be default or between 1 and {VNODE_COUNT}, not {text}"),
+                    format!(
+                        "streaming_parallelism must be default or between 1 and {VNODE_COUNT}, not {text}"
+                    ),
                 )),
             },
         }
@@ -115,20 +124,29 @@ impl SessionVariables {
     /// Rows per second for the backfills of new jobs.
     pub fn backfill_rate_limit(&self) -> Option<u64> {
         let limit = |name: &str| self.get(name)?.trim().parse::<u64>().ok();
-        limit("backfill_rate_limit").or_else(|| limit("streaming_rate_limit").filter(|rows| *rows > 0))
+        limit("backfill_rate_limit")
+            .or_else(|| limit("streaming_rate_limit").filter(|rows| *rows > 0))
     }
 
     /// Schemas in which names are looked up; `$user` counts only if there is such a schema.
     pub fn search_path(&self, user: &str, exists: impl Fn(&str) -> bool) -> Vec<String> {
         let path = self.get("search_path").unwrap_or_default();
-        let parts = path.split(',').map(|part| part.trim().trim_matches('"')).filter(|p| !p.is_empty());
-        parts.map(|part| if part == "$user" { user.to_owned() } else { part.to_owned() }).filter(|part| exists(part)).collect()
+        let parts =
+            path.split(',').map(|part| part.trim().trim_matches('"')).filter(|p| !p.is_empty());
+        parts
+            .map(|part| if part == "$user" { user.to_owned() } else { part.to_owned() })
+            .filter(|part| exists(part))
+            .collect()
     }
 
     /// The value after SET. That of `DateStyle` depends on the one before.
     fn assigned(&self, name: &str, value: &str) -> Result<String> {
         let value = checked(name, value)?;
-        let style = self.values.get(name).filter(|_| name == "datestyle").and_then(|before| DateStyle::of(before).with(&value));
+        let style = self
+            .values
+            .get(name)
+            .filter(|_| name == "datestyle")
+            .and_then(|before| DateStyle::of(before).with(&value));
         Ok(style.map_or(value, |style| style.to_string()))
     }
 
@@ -159,7 +177,11 @@ impl SessionVariables {
     /// Sets a variable to what it was when the session started. `None` resets all but the role, as RESET ALL does.
     pub fn reset(&mut self, name: Option<&str>) -> Result<()> {
         let Some(name) = name else {
-            let role = self.values.get("role").filter(|role| Some(*role) != self.initial.get("role")).cloned();
+            let role = self
+                .values
+                .get("role")
+                .filter(|role| Some(*role) != self.initial.get("role"))
+                .cloned();
             *self.values_mut() = self.initial.clone();
             if let Some(role) = role {
                 Arc::make_mut(self.values_mut()).insert("role".into(), role);
@@ -179,7 +201,8 @@ impl SessionVariables {
     /// Resets a variable until the transaction ends.
     pub fn reset_local(&mut self, name: &str) -> Result<()> {
         let name = canonical(name);
-        let before = self.local.get(&name).cloned().unwrap_or_else(|| self.values.get(&name).cloned());
+        let before =
+            self.local.get(&name).cloned().unwrap_or_else(|| self.values.get(&name).cloned());
         self.reset(Some(&name))?;
         self.local.insert(name, before);
         Ok(())
@@ -229,14 +252,21 @@ impl SessionVariables {
 
     /// Name, value and description of all listed variables.
     pub fn show_all(&self) -> Vec<(&'static str, String, &'static str)> {
-        let listed = self.values.iter().filter_map(|(name, value)| Some((SPECS.iter().find(|s| s.name == name)?, value)));
+        let listed = self
+            .values
+            .iter()
+            .filter_map(|(name, value)| Some((SPECS.iter().find(|s| s.name == name)?, value)));
         listed.map(|(s, value)| (spelling(s.name), value.clone(), s.description)).collect()
     }
 
     /// The reported variables that changed since the last call.
     pub fn take_reported(&mut self) -> Vec<(&'static str, String)> {
         let mut changed = Vec::new();
-        if self.reported_values.as_ref().is_some_and(|last_reported| Arc::ptr_eq(last_reported, &self.values)) {
+        if self
+            .reported_values
+            .as_ref()
+            .is_some_and(|last_reported| Arc::ptr_eq(last_reported, &self.values))
+        {
             return changed;
         }
         self.reported_values = Some(self.values.clone());
@@ -263,7 +293,10 @@ fn canonical(name: &str) -> String {
 }
 
 /// The value that RESET gives a variable, out of `SessionVariables::initial`. A custom variable may have none.
-pub(crate) fn reset_value<'a>(initial: &'a BTreeMap<String, String>, name: &str) -> Result<Option<&'a str>> {
+pub(crate) fn reset_value<'a>(
+    initial: &'a BTreeMap<String, String>,
+    name: &str,
+) -> Result<Option<&'a str>> {
     let name = canonical(name);
     match initial.get(&name) {
         None if !name.contains('.') => Err(unknown(&name)),
@@ -272,8 +305,11 @@ pub(crate) fn reset_value<'a>(initial: &'a BTreeMap<String, String>, name: &str)
 }
 
 fn unknown(name: &str) -> Error {
-    Error::user(SqlState::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\""))
-        .with_hint("SHOW ALL lists the parameters. A parameter of your own needs a dot in its name.")
+    Error::user(
+        SqlState::UNDEFINED_OBJECT,
+        format!("unrecognized configuration parameter \"{name}\""),
+    )
+    .with_hint("SHOW ALL lists the parameters. A parameter of your own needs a dot in its name.")
 }
 
 /// The value in its canonical form.
@@ -282,40 +318,76 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<String> {
         // As in Postgres, a name with a dot is the user's own.
         return if name.contains('.') { Ok(value.to_owned()) } else { Err(unknown(name)) };
     };
-    let invalid = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"{name}\": \"{value}\""));
+    let invalid = || {
+        Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("invalid value for parameter \"{name}\": \"{value}\""),
+        )
+    };
     match spec.kind {
-        VariableKind::Text if name == "timezone" => eddyline_types::time_zone::setting(value).ok_or_else(invalid),
-        VariableKind::Text if name == "default_text_search_config" => eddyline_expr::text_search::TextSearchConfig::named(value)
-            .map(|config| format!("pg_catalog.{}", config.name))
-            .map_err(|_| invalid()),
+        VariableKind::Text if name == "timezone" => {
+            eddyline_types::time_zone::setting(value).ok_or_else(invalid)
+        }
+        VariableKind::Text if name == "default_text_search_config" => {
+            eddyline_expr::text_search::TextSearchConfig::named(value)
+                .map(|config| format!("pg_catalog.{}", config.name))
+                .map_err(|_| invalid())
+        }
         VariableKind::Text if name == "client_encoding" => {
             Ok(eddyline_types::client_encoding::ClientEncoding::named(value)?.name().to_owned())
         }
-        VariableKind::Text if name == "datestyle" => DateStyle::default().with(value).map(|_| value.to_owned()).ok_or_else(invalid),
+        VariableKind::Text if name == "datestyle" => {
+            DateStyle::default().with(value).map(|_| value.to_owned()).ok_or_else(invalid)
+        }
         VariableKind::Integer
-            if name == "extra_float_digits" && !value.trim().parse().is_ok_and(|digits: i8| (-15..=3).contains(&digits)) =>
+            if name == "extra_float_digits"
+                && !value.trim().parse().is_ok_and(|digits: i8| (-15..=3).contains(&digits)) =>
         {
             Err(invalid())
         }
         VariableKind::Text if name == "eddy_disabled_rule" => {
-            let mut known = eddyline_expr::rules::LOGICAL.into_iter().chain(eddyline_expr::rules::PHYSICAL).chain([""]);
-            known.find(|rule| rule.eq_ignore_ascii_case(value)).map(str::to_owned).ok_or_else(invalid)
+            let mut known = eddyline_expr::rules::LOGICAL
+                .into_iter()
+                .chain(eddyline_expr::rules::PHYSICAL)
+                .chain([""]);
+            known
+                .find(|rule| rule.eq_ignore_ascii_case(value))
+                .map(str::to_owned)
+                .ok_or_else(invalid)
         }
-        VariableKind::Text if name == "backfill_rate_limit" && value != "default" && value.trim().parse::<i64>().is_err() => Err(invalid()),
+        VariableKind::Text
+            if name == "backfill_rate_limit"
+                && value != "default"
+                && value.trim().parse::<i64>().is_err() =>
+        {
+            Err(invalid())
+        }
         VariableKind::Text => Ok(value.to_owned()),
-        VariableKind::ReadOnly => Err(Error::user(SqlState::CANT_CHANGE_PARAM, format!("parameter \"{name}\" cannot be changed"))),
-        VariableKind::Integer => value.trim().parse::<i64>().map(|v| v.to_string()).map_err(|_| invalid()),
-        VariableKind::Range(least, most) => match value.trim().parse::<i64>().map_err(|_| invalid())? {
-            number if (least..=most).contains(&number) => Ok(number.to_string()),
-            number => {
-                let message = format!("{number} is outside the valid range for parameter \"{name}\" ({least} .. {most})");
-                Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message))
+        VariableKind::ReadOnly => Err(Error::user(
+            SqlState::CANT_CHANGE_PARAM,
+            format!("parameter \"{name}\" cannot be changed"),
+        )),
+        VariableKind::Integer => {
+            value.trim().parse::<i64>().map(|v| v.to_string()).map_err(|_| invalid())
+        }
+        VariableKind::Range(least, most) => {
+            match value.trim().parse::<i64>().map_err(|_| invalid())? {
+                number if (least..=most).contains(&number) => Ok(number.to_string()),
+                number => {
+                    let message = format!(
+                        "{number} is outside the valid range for parameter \"{name}\" ({least} .. {most})"
+                    );
+                    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message))
+                }
             }
-        },
+        }
         VariableKind::Bool => match value.to_lowercase().as_str() {
             "on" | "true" | "t" | "yes" | "y" | "1" => Ok("on".into()),
             "off" | "false" | "f" | "no" | "n" | "0" => Ok("off".into()),
-            _ => Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("parameter \"{name}\" requires a Boolean value"))),
+            _ => Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("parameter \"{name}\" requires a Boolean value"),
+            )),
         },
         VariableKind::Millis => parse_millis(value).map(show_millis).ok_or_else(invalid),
         VariableKind::Choice(choices) => {
@@ -325,8 +397,11 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<String> {
                 "false" | "no" | "0" if choices.contains(&"off") => "off",
                 other => other,
             };
-            let found = choices.iter().find(|choice| **choice == lower).map(|choice| (*choice).to_owned());
-            found.ok_or_else(|| invalid().with_hint(format!("Available values: {}.", choices.join(", "))))
+            let found =
+                choices.iter().find(|choice| **choice == lower).map(|choice| (*choice).to_owned());
+            found.ok_or_else(|| {
+                invalid().with_hint(format!("Available values: {}.", choices.join(", ")))
+            })
         }
     }
 }
@@ -344,7 +419,9 @@ fn parse_millis(value: &str) -> Option<u64> {
         "d" => 86400e3,
         _ => return None,
     };
-    Some((number * factor).round()).filter(|millis| *millis < u64::MAX as f64).map(|millis| millis as u64)
+    Some((number * factor).round())
+        .filter(|millis| *millis < u64::MAX as f64)
+        .map(|millis| millis as u64)
 }
 
 fn show_millis(millis: u64) -> String {
@@ -369,14 +446,26 @@ mod tests {
     fn values_are_checked_and_shown_in_one_form() {
         let mut v = variables();
         v.set("Statement_Timeout", "90000").expect("a duration");
-        assert_eq!((v.get("statement_timeout"), v.millis("statement_timeout")), (Some("90s"), 90_000));
+        assert_eq!(
+            (v.get("statement_timeout"), v.millis("statement_timeout")),
+            (Some("90s"), 90_000)
+        );
         v.set("background_ddl", "TRUE").expect("a boolean");
         assert!(v.is_on("background_ddl"));
         v.set("synchronous_commit", "false").expect("a choice");
         assert_eq!(v.get("synchronous_commit"), Some("off"));
-        assert_eq!(v.set("no_such", "1").expect_err("unknown").sqlstate(), SqlState::UNDEFINED_OBJECT);
-        assert_eq!(v.set("server_version", "1").expect_err("fixed").sqlstate(), SqlState::CANT_CHANGE_PARAM);
-        assert_eq!(v.set("read_freshness", "soon").expect_err("no choice").sqlstate(), SqlState::INVALID_PARAMETER_VALUE);
+        assert_eq!(
+            v.set("no_such", "1").expect_err("unknown").sqlstate(),
+            SqlState::UNDEFINED_OBJECT
+        );
+        assert_eq!(
+            v.set("server_version", "1").expect_err("fixed").sqlstate(),
+            SqlState::CANT_CHANGE_PARAM
+        );
+        assert_eq!(
+            v.set("read_freshness", "soon").expect_err("no choice").sqlstate(),
+            SqlState::INVALID_PARAMETER_VALUE
+        );
         v.set("my.own", "x").expect("a custom variable");
         assert_eq!(v.get("my.own"), Some("x"));
     }
@@ -389,7 +478,10 @@ mod tests {
         v.set_local("extra_float_digits", "3").expect("an integer");
         v.set("timezone", "Europe/Berlin").expect("text");
         v.end(true);
-        assert_eq!((v.get("extra_float_digits"), v.get("TimeZone")), (Some("2"), Some("Europe/Berlin")));
+        assert_eq!(
+            (v.get("extra_float_digits"), v.get("TimeZone")),
+            (Some("2"), Some("Europe/Berlin"))
+        );
         v.begin();
         v.set("timezone", "UTC").expect("text");
         v.end(false);
@@ -399,7 +491,11 @@ mod tests {
     #[test]
     fn the_client_is_told_once() {
         let mut v = variables();
-        assert!(v.take_reported().iter().any(|(name, value)| *name == "server_version" && value == SERVER_VERSION));
+        assert!(
+            v.take_reported()
+                .iter()
+                .any(|(name, value)| *name == "server_version" && value == SERVER_VERSION)
+        );
         assert!(v.take_reported().is_empty());
         v.set("time zone", "Asia/Tokyo").expect("text");
         assert_eq!(v.take_reported(), vec![("TimeZone", "Asia/Tokyo".to_owned())]);

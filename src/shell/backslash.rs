@@ -42,7 +42,12 @@ fn reported(result: Result<(), String>) -> bool {
 
 impl ShellState {
     /// Runs a command or statements, and says whether they succeeded.
-    pub(super) async fn execute(&mut self, client: &Client, text: &str, input: &mut ShellInput) -> bool {
+    pub(super) async fn execute(
+        &mut self,
+        client: &Client,
+        text: &str,
+        input: &mut ShellInput,
+    ) -> bool {
         if text.trim_start().starts_with('\\') {
             self.command(client, text, input).await
         } else {
@@ -52,15 +57,20 @@ impl ShellState {
 
     async fn statements(&self, client: &Client, sql: &str, input: &mut ShellInput) -> bool {
         // COPY has a protocol of its own. A text that does not parse is left to the server.
-        let statements =
-            if sql.to_ascii_lowercase().contains("copy") { eddyline_session::parse(sql).unwrap_or_default() } else { Vec::new() };
+        let statements = if sql.to_ascii_lowercase().contains("copy") {
+            eddyline_session::parse(sql).unwrap_or_default()
+        } else {
+            Vec::new()
+        };
         if statements.iter().all(|statement| statement.copies_out().is_none()) {
             return query(client, sql, self.is_expanded).await.is_some();
         }
         for statement in statements {
             let succeeded = match statement.copies_out() {
                 None => query(client, &statement.text, self.is_expanded).await.is_some(),
-                Some(true) => reported(copy::copy_out(client, &statement.text, || Ok(std::io::stdout())).await),
+                Some(true) => reported(
+                    copy::copy_out(client, &statement.text, || Ok(std::io::stdout())).await,
+                ),
                 Some(false) => reported(copy::copy_lines(client, &statement.text, input).await),
             };
             if !succeeded {
@@ -71,9 +81,16 @@ impl ShellState {
     }
 
     /// Returns whether the statements succeeded, and whether Ctrl-C was pressed.
-    async fn interruptible(&mut self, client: &Client, sql: &str, input: &mut ShellInput) -> (bool, bool) {
+    async fn interruptible(
+        &mut self,
+        client: &Client,
+        sql: &str,
+        input: &mut ShellInput,
+    ) -> (bool, bool) {
         let start = clock::now();
-        let outcome = until_interrupted(client, input.is_terminal(), self.statements(client, sql, input)).await;
+        let outcome =
+            until_interrupted(client, input.is_terminal(), self.statements(client, sql, input))
+                .await;
         if self.timing {
             println!("Time: {:.3} ms", start.elapsed().as_secs_f64() * 1e3);
         }
@@ -84,7 +101,9 @@ impl ShellState {
     /// Runs a line that begins with a backslash.
     async fn command(&mut self, client: &Client, line: &str, input: &mut ShellInput) -> bool {
         let line = line.trim().trim_end_matches(';');
-        let (name, argument) = line.split_once(char::is_whitespace).map_or((line, ""), |(name, rest)| (name, rest.trim()));
+        let (name, argument) = line
+            .split_once(char::is_whitespace)
+            .map_or((line, ""), |(name, rest)| (name, rest.trim()));
         let relations = |kinds: &str| {
             format!(
                 "SELECT n.nspname AS schema, c.relname AS name, \
@@ -159,7 +178,9 @@ impl ShellState {
             text => text.parse::<f64>().ok().filter(|s| *s >= 0.1 && *s < 1e6),
         };
         let (Some(pause), false) = (pause, self.last.is_empty()) else {
-            eprintln!("\\watch needs a previous statement and an interval of at least 0.1 seconds, e.g. \\watch 5");
+            eprintln!(
+                "\\watch needs a previous statement and an interval of at least 0.1 seconds, e.g. \\watch 5"
+            );
             return false;
         };
         let last = self.last.clone();

@@ -58,8 +58,12 @@ fn print_rows(url: &str, sql: &str, format: impl Fn(&[SimpleQueryRow]) -> String
             Ok(messages) => messages,
             Err(error) => return fail(&describe(&error)),
         };
-        let rows: Vec<_> =
-            messages.into_iter().filter_map(|message| if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None }).collect();
+        let rows: Vec<_> = messages
+            .into_iter()
+            .filter_map(
+                |message| if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None },
+            )
+            .collect();
         std::io::stdout()
             .write_all(format(&rows).as_bytes())
             .map_or_else(|error| fail(&format!("eddyline: {error}")), |()| ExitCode::SUCCESS)
@@ -69,7 +73,11 @@ fn print_rows(url: &str, sql: &str, format: impl Fn(&[SimpleQueryRow]) -> String
 /// Runs `eddyline dump`.
 pub fn dump(args: &DumpArgs) -> ExitCode {
     print_rows(&args.url, "SHOW DEFINITIONS", |rows| {
-        rows.iter().filter_map(|row| row.get(0)).map(|sql| format!("{sql};\n")).collect::<Vec<_>>().join("\n")
+        rows.iter()
+            .filter_map(|row| row.get(0))
+            .map(|sql| format!("{sql};\n"))
+            .collect::<Vec<_>>()
+            .join("\n")
     })
 }
 
@@ -90,24 +98,40 @@ fn request(args: &ApplyArgs) -> Result<ApplyRequest, String> {
     }
     let variable = |text: &String| match text.split_once('=') {
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
-        None => std::env::var(text).map(|value| (text.clone(), value)).map_err(|error| format!("--variable {text}: {error}")),
+        None => std::env::var(text)
+            .map(|value| (text.clone(), value))
+            .map_err(|error| format!("--variable {text}: {error}")),
     };
     let variables = args.variable.iter().map(variable).collect::<Result<_, _>>()?;
-    Ok(ApplyRequest { files, variables, dry_run: args.dry_run, prune: args.prune, allow_state_loss: args.allow_state_loss })
+    Ok(ApplyRequest {
+        files,
+        variables,
+        dry_run: args.dry_run,
+        prune: args.prune,
+        allow_state_loss: args.allow_state_loss,
+    })
 }
 
 /// Reads a file, or those in a directory that are not hidden. Returns their number.
-fn read_files(path: &Path, depth: usize, files: &mut BTreeMap<String, String>) -> Result<usize, String> {
+fn read_files(
+    path: &Path,
+    depth: usize,
+    files: &mut BTreeMap<String, String>,
+) -> Result<usize, String> {
     let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
     let metadata = path.metadata().map_err(|error| failed(&error))?;
     if depth > MAX_DEPTH || metadata.len() > MAX_BYTES {
-        return Err(failed(&format!("the limits are {MAX_DEPTH} levels of directories and {MAX_BYTES} bytes")));
+        return Err(failed(&format!(
+            "the limits are {MAX_DEPTH} levels of directories and {MAX_BYTES} bytes"
+        )));
     }
     if !metadata.is_dir() {
         let bytes = std::fs::read(path).map_err(|error| failed(&error))?;
         files.insert(
             path.display().to_string(),
-            decoded(bytes).ok_or_else(|| failed(&"the file is not text in UTF-8; save it in that encoding"))?,
+            decoded(bytes).ok_or_else(|| {
+                failed(&"the file is not text in UTF-8; save it in that encoding")
+            })?,
         );
         return Ok(1);
     }
@@ -124,7 +148,9 @@ fn read_files(path: &Path, depth: usize, files: &mut BTreeMap<String, String>) -
 
 /// UTF-8, or UTF-16 with a byte order mark, which `>` writes in Windows PowerShell.
 fn decoded(bytes: Vec<u8>) -> Option<String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| String::from_utf16(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).ok();
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        String::from_utf16(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).ok()
+    };
     let text = match bytes[..] {
         [0xff, 0xfe, ..] => utf16(u16::from_le_bytes)?,
         [0xfe, 0xff, ..] => utf16(u16::from_be_bytes)?,
@@ -132,20 +158,26 @@ fn decoded(bytes: Vec<u8>) -> Option<String> {
     };
     // A file with line feeds of its own has its carriage returns inside constants.
     let is_converted = text.matches('\n').count() == text.matches("\r\n").count();
-    (!text.contains('\0')).then(|| if is_converted { text.replace("\r\n", "\n").replace('\r', "\n") } else { text })
+    (!text.contains('\0'))
+        .then(|| if is_converted { text.replace("\r\n", "\n").replace('\r', "\n") } else { text })
 }
 
 fn report(rows: &[SimpleQueryRow], is_dry_run: bool) -> String {
     let mut lines = Vec::new();
     let mut changes = 0;
     for row in rows {
-        let [action, kind, name, lost, reason, statement] = [0, 1, 2, 3, 4, 5].map(|at: usize| row.get(at).unwrap_or_default());
+        let [action, kind, name, lost, reason, statement] =
+            [0, 1, 2, 3, 4, 5].map(|at: usize| row.get(at).unwrap_or_default());
         changes += usize::from(!matches!(action, "keep" | "skip"));
         lines.push(format!("{action:8}{kind} {name}").trim_end().to_owned());
-        let details = [("because", reason), ("loses", lost)].into_iter().filter(|(_, text)| !text.is_empty());
+        let details =
+            [("because", reason), ("loses", lost)].into_iter().filter(|(_, text)| !text.is_empty());
         lines.extend(details.map(|(label, text)| format!("        {label} {text}")));
         lines.extend(
-            statement.lines().filter(|_| is_dry_run || action == "skip" || name.is_empty()).map(|line| format!("        | {line}")),
+            statement
+                .lines()
+                .filter(|_| is_dry_run || action == "skip" || name.is_empty())
+                .map(|line| format!("        | {line}")),
         );
     }
     lines.push(match (changes, is_dry_run) {

@@ -25,10 +25,15 @@ pub(super) fn open_text(path: &Path) -> io::Result<Box<dyn BufRead>> {
     const MAX_CONVERTED_BYTES: u64 = 4 << 30;
     let mut file = io::BufReader::new(std::fs::File::open(path)?);
     let head = file.fill_buf()?;
-    if head.starts_with(b"\xff\xfe") || head.starts_with(b"\xfe\xff") || eddyline_formats::transcode::is_compressed(head) {
+    if head.starts_with(b"\xff\xfe")
+        || head.starts_with(b"\xfe\xff")
+        || eddyline_formats::transcode::is_compressed(head)
+    {
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut file, &mut bytes)?;
-        return Ok(Box::new(io::Cursor::new(to_utf8(&bytes, None, MAX_CONVERTED_BYTES).map_err(io::Error::other)?.into_owned())));
+        return Ok(Box::new(io::Cursor::new(
+            to_utf8(&bytes, None, MAX_CONVERTED_BYTES).map_err(io::Error::other)?.into_owned(),
+        )));
     }
     if head.starts_with(eddyline_formats::transcode::BYTE_ORDER_MARK) {
         file.consume(3);
@@ -47,7 +52,9 @@ impl ShellInput {
 
     /// Standard input, with line editing on a terminal.
     pub fn standard() -> Self {
-        let editor = (io::stdin().is_terminal() && io::stdout().is_terminal()).then(LineEditor::new).and_then(Result::ok);
+        let editor = (io::stdin().is_terminal() && io::stdout().is_terminal())
+            .then(LineEditor::new)
+            .and_then(Result::ok);
         editor.map_or_else(Self::piped, |editor| Self::of(LineSource::Terminal(Box::new(editor))))
     }
 
@@ -72,10 +79,17 @@ impl ShellInput {
     /// The next command, or the next lines that end with a semicolon. A command leaves an unfinished statement in `pending`.
     fn next(&mut self, pending: &mut PendingStatement) -> io::Result<Option<String>> {
         loop {
-            let line = self.read_line(if pending.last.is_none() { "eddyline=> " } else { "eddyline-> " })?;
-            let line = String::from_utf8(line).map_err(|_| io::Error::other(format!("line {} is not UTF-8", self.line)))?;
-            let line = if self.line == 1 { line.trim_start_matches('\u{feff}').to_owned() } else { line };
-            if line.is_empty() || pending.last.is_none() && pending.open.is_empty() && matches!(line.trim(), "quit" | "exit") {
+            let line =
+                self.read_line(if pending.last.is_none() { "eddyline=> " } else { "eddyline-> " })?;
+            let line = String::from_utf8(line)
+                .map_err(|_| io::Error::other(format!("line {} is not UTF-8", self.line)))?;
+            let line =
+                if self.line == 1 { line.trim_start_matches('\u{feff}').to_owned() } else { line };
+            if line.is_empty()
+                || pending.last.is_none()
+                    && pending.open.is_empty()
+                    && matches!(line.trim(), "quit" | "exit")
+            {
                 let rest = std::mem::take(pending);
                 return Ok((rest.last.is_some() || !rest.open.is_empty()).then_some(rest.text));
             }
@@ -114,12 +128,18 @@ impl PendingStatement {
                     self.open.push("*/".into());
                     at += 1;
                 }
-                Some("'") if rest.starts_with("''") || self.has_escapes && c == '\\' => at = line.ceil_char_boundary(at + 1),
-                Some(end) if rest.starts_with(end) => at += self.open.pop().map_or(0, |end| end.len() - 1),
+                Some("'") if rest.starts_with("''") || self.has_escapes && c == '\\' => {
+                    at = line.ceil_char_boundary(at + 1)
+                }
+                Some(end) if rest.starts_with(end) => {
+                    at += self.open.pop().map_or(0, |end| end.len() - 1)
+                }
                 None if rest.starts_with("--") => break,
                 None if !c.is_whitespace() => {
                     self.last = Some(c);
-                    self.has_escapes = before.strip_suffix(['e', 'E']).is_some_and(|before| !before.ends_with(is_word));
+                    self.has_escapes = before
+                        .strip_suffix(['e', 'E'])
+                        .is_some_and(|before| !before.ends_with(is_word));
                     if c == '\'' || c == '"' {
                         self.open.push(c.into());
                     } else if c == '$'
@@ -142,16 +162,29 @@ impl PendingStatement {
 async fn names(client: &Client) -> Vec<String> {
     let sql = "SELECT relname FROM pg_class UNION SELECT attname FROM pg_attribute UNION SELECT nspname FROM pg_namespace ORDER BY 1";
     let rows = client.simple_query(sql).await.unwrap_or_default();
-    let name = |message: &SimpleQueryMessage| if let SimpleQueryMessage::Row(row) = message { row.get(0).map(str::to_owned) } else { None };
+    let name = |message: &SimpleQueryMessage| {
+        if let SimpleQueryMessage::Row(row) = message {
+            row.get(0).map(str::to_owned)
+        } else {
+            None
+        }
+    };
     rows.iter().filter_map(name).collect()
 }
 
 impl ShellState {
     /// Runs a script up to its first error.
     pub(super) async fn run_file(&mut self, client: &Client, path: &Path) -> bool {
-        let input =
-            if path == Path::new("-") { Ok(ShellInput::piped()) } else { open_text(path).map(LineSource::Reader).map(ShellInput::of) };
-        let Ok(input) = input.inspect_err(|error| eprintln!("eddyline: {}: {error}", path.display())) else { return false };
+        let input = if path == Path::new("-") {
+            Ok(ShellInput::piped())
+        } else {
+            open_text(path).map(LineSource::Reader).map(ShellInput::of)
+        };
+        let Ok(input) =
+            input.inspect_err(|error| eprintln!("eddyline: {}: {error}", path.display()))
+        else {
+            return false;
+        };
         self.run(client, ShellInput { script: Some(path.display().to_string()), ..input }).await
     }
 
@@ -175,13 +208,18 @@ impl ShellState {
                     has_failed = !self.execute(client, &text, &mut input).await;
                     all_succeeded &= !has_failed;
                 }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => pending = PendingStatement::default(),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                    pending = PendingStatement::default()
+                }
                 Err(error) => {
                     eprintln!("eddyline: {error}");
                     return false;
                 }
             }
-            if has_failed && !input.is_terminal() && self.stops_on_error.unwrap_or(input.script.is_some()) {
+            if has_failed
+                && !input.is_terminal()
+                && self.stops_on_error.unwrap_or(input.script.is_some())
+            {
                 let script = input.script.as_deref().unwrap_or("-");
                 eprintln!("eddyline: stopped at {script}:{}", input.line);
                 break;
@@ -197,10 +235,17 @@ mod tests {
 
     #[test]
     fn a_semicolon_in_quotes_or_comments_ends_nothing() {
-        for text in ["SELECT 'a;\nb''s'; -- it's\n", "SELECT $f$;\n$$;\n$f$, $1;\n", "/* /* */ ;\n*/ SELECT E'\\';\né\\é', '\\' -- ;\n;\n"]
-        {
+        for text in [
+            "SELECT 'a;\nb''s'; -- it's\n",
+            "SELECT $f$;\n$$;\n$f$, $1;\n",
+            "/* /* */ ;\n*/ SELECT E'\\';\né\\é', '\\' -- ;\n;\n",
+        ] {
             let mut pending = PendingStatement::default();
-            assert_eq!(text.split_inclusive('\n').position(|line| pending.push(line)), Some(text.lines().count() - 1), "{text}");
+            assert_eq!(
+                text.split_inclusive('\n').position(|line| pending.push(line)),
+                Some(text.lines().count() - 1),
+                "{text}"
+            );
         }
     }
 }

@@ -32,7 +32,10 @@ pub(super) struct LineEditor {
 
 impl LineEditor {
     pub(super) fn new() -> rustyline::Result<Self> {
-        let config = Config::builder().completion_type(CompletionType::List).history_ignore_space(true).build();
+        let config = Config::builder()
+            .completion_type(CompletionType::List)
+            .history_ignore_space(true)
+            .build();
         let mut editor = Editor::with_config(config)?;
         editor.set_helper(Some(NameCompleter::default()));
         let history = std::env::home_dir().map(|home| home.join(".eddyline_history"));
@@ -87,7 +90,12 @@ impl Hinter for NameCompleter {
 impl Completer for NameCompleter {
     type Candidate = String;
 
-    fn complete(&self, line: &str, position: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
+    fn complete(
+        &self,
+        line: &str,
+        position: usize,
+        _: &Context<'_>,
+    ) -> rustyline::Result<(usize, Vec<String>)> {
         let (start, word) = last_word(&line[..position]);
         Ok((start, self.beginning_with(word)))
     }
@@ -103,7 +111,13 @@ impl NameCompleter {
         let is_lower = word.chars().any(char::is_lowercase);
         let names = self.0.iter().filter(|name| name.starts_with(&lower)).cloned();
         let words = WORDS.split_whitespace().filter(|keyword| keyword.starts_with(&upper));
-        names.chain(words.map(|keyword| if is_lower { keyword.to_lowercase() } else { keyword.to_owned() })).collect()
+        names
+            .chain(
+                words.map(
+                    |keyword| if is_lower { keyword.to_lowercase() } else { keyword.to_owned() },
+                ),
+            )
+            .collect()
     }
 }
 

@@ -34,7 +34,9 @@ pub(crate) fn text(expr: &Expr) -> String {
 
 /// A plan for display only, whose constants and casts read as SQL and not as Arrow's types.
 pub(crate) fn with_sql_constants(plan: LogicalPlan) -> Option<LogicalPlan> {
-    let is_typed = |part: &Expr| matches!(part, Expr::Literal(..) | Expr::Cast(_)) || casts::as_cast(part).is_some();
+    let is_typed = |part: &Expr| {
+        matches!(part, Expr::Literal(..) | Expr::Cast(_)) || casts::as_cast(part).is_some()
+    };
     let shown = |part: Expr| {
         Ok(if is_typed(&part) && !crate::bind::plans::has_subquery(&part) {
             Transformed::yes(datafusion::logical_expr::ident(text(&part)))
@@ -42,7 +44,9 @@ pub(crate) fn with_sql_constants(plan: LogicalPlan) -> Option<LogicalPlan> {
             Transformed::no(part)
         })
     };
-    plan.map_all_up(|node| node.map_own(|expr| expr.transform_down(shown))).ok().map(|plan| plan.data)
+    plan.map_all_up(|node| node.map_own(|expr| expr.transform_down(shown)))
+        .ok()
+        .map(|plan| plan.data)
 }
 
 /// `strength` is the precedence of the enclosing operator. Operators with a lower one get parentheses.
@@ -68,7 +72,15 @@ fn write(expr: &Expr, strength: u8) -> String {
         Expr::Cast(c) => format!("{}::{}", write(&c.expr, 8), pg_types::name(c.field.data_type())),
         Expr::Between(b) => {
             let not = if b.negated { "NOT " } else { "" };
-            wrap(format!("{} {not}BETWEEN {} AND {}", write(&b.expr, 4), write(&b.low, 4), write(&b.high, 4)), strength > 3)
+            wrap(
+                format!(
+                    "{} {not}BETWEEN {} AND {}",
+                    write(&b.expr, 4),
+                    write(&b.low, 4),
+                    write(&b.high, 4)
+                ),
+                strength > 3,
+            )
         }
         Expr::InList(l) => {
             let not = if l.negated { "NOT " } else { "" };
@@ -81,7 +93,9 @@ fn write(expr: &Expr, strength: u8) -> String {
             wrap(format!("{} {not}{op} {}", write(&l.expr, 4), write(&l.pattern, 4)), strength > 3)
         }
         Expr::ScalarFunction(f) if f.name() == CANONICAL => write(&f.args[0], strength),
-        Expr::ScalarFunction(f) if f.name() == "eddy_numeric_negate" => format!("-{}", write(&f.args[0], 7)),
+        Expr::ScalarFunction(f) if f.name() == "eddy_numeric_negate" => {
+            format!("-{}", write(&f.args[0], 7))
+        }
         Expr::ScalarFunction(f) => {
             if let Some((value, to)) = casts::as_cast(expr) {
                 return format!("{}::{}", write(value, 8), pg_types::name(&to));
@@ -92,7 +106,10 @@ fn write(expr: &Expr, strength: u8) -> String {
                     Arithmetic::Multiply | Arithmetic::Divide | Arithmetic::Modulo => 6,
                     Arithmetic::Power => 7,
                 };
-                return wrap(format!("{} {} {}", write(left, own), op.symbol(), write(right, own + 1)), own < strength);
+                return wrap(
+                    format!("{} {} {}", write(left, own), op.symbol(), write(right, own + 1)),
+                    own < strength,
+                );
             }
             let args: Vec<String> = f.args.iter().map(|e| write(e, 0)).collect();
             format!(
@@ -132,7 +149,9 @@ fn literal(value: &datafusion::scalar::ScalarValue) -> String {
         return "NULL".into();
     }
     match value.data_type() {
-        A::Utf8 | A::LargeUtf8 | A::Utf8View => format!("'{}'", value.to_string().replace('\'', "''")),
+        A::Utf8 | A::LargeUtf8 | A::Utf8View => {
+            format!("'{}'", value.to_string().replace('\'', "''"))
+        }
         A::Date32 | A::Timestamp(..) | A::Interval(_) | A::Time64(_) => {
             let shown = arrow::util::display::array_value_to_string;
             match value.to_array().ok().and_then(|a| shown(&a, 0).ok()) {
@@ -141,7 +160,9 @@ fn literal(value: &datafusion::scalar::ScalarValue) -> String {
             }
         }
         of if of.is_decimal() || is_extended(&of) => {
-            let text = value.to_array().map_or_else(|_| value.to_string(), |array| TextColumn::new(&array).text(0));
+            let text = value
+                .to_array()
+                .map_or_else(|_| value.to_string(), |array| TextColumn::new(&array).text(0));
             if of.is_number() { text } else { format!("'{}'", text.replace('\'', "''")) }
         }
         _ => value.to_string(),

@@ -22,7 +22,8 @@ pub use bind::ddl::current_names::with_current_names;
 pub use bind::ddl::deploy;
 pub use bind::ddl::qualify::qualified;
 pub use bind::ddl::redaction::{
-    connection_of, mentions_models, redacted_catalog, redacted_definition, unbound_without_secrets, unparsed_without_secrets,
+    connection_of, mentions_models, redacted_catalog, redacted_definition, unbound_without_secrets,
+    unparsed_without_secrets,
 };
 pub use bind::expr::deparse::deparsed;
 pub(crate) use bind::shown as bind_output_name;

@@ -9,8 +9,9 @@ use datafusion::common::{Result, internal_err};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, Expr, Limit, LogicalPlan, Projection, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, Sort, TypeSignature, Volatility,
+    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, Expr, Limit, LogicalPlan,
+    Projection, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Sort, TypeSignature,
+    Volatility,
 };
 use eddyline_expr::guard::ROUTINE_PREFIX;
 use eddyline_expr::walk::{WalkPlan, WalkTree};
@@ -33,8 +34,15 @@ impl RoutineFunction {
         // The binder would compute an immutable call with constant arguments itself.
         let is_volatile = routine.definition.volatility == FunctionVolatility::Volatile;
         let volatility = if is_volatile { Volatility::Volatile } else { Volatility::Stable };
-        let signature = Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], volatility);
-        RoutineFunction { name: format!("{ROUTINE_PREFIX}{}", routine.function.name), routine, site, signature, runner }
+        let signature =
+            Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], volatility);
+        RoutineFunction {
+            name: format!("{ROUTINE_PREFIX}{}", routine.function.name),
+            routine,
+            site,
+            signature,
+            runner,
+        }
     }
 }
 
@@ -74,7 +82,11 @@ impl ScalarUDFImpl for RoutineFunction {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let external = |error: Error| DataFusionError::External(Box::new(error));
         let runner = self.runner.as_ref().ok_or_else(|| external(misplaced(&self.routine)))?;
-        let columns = args.args.iter().map(|value| value.to_array(args.number_rows)).collect::<Result<Vec<ArrayRef>>>()?;
+        let columns = args
+            .args
+            .iter()
+            .map(|value| value.to_array(args.number_rows))
+            .collect::<Result<Vec<ArrayRef>>>()?;
         runner(&self.routine, columns, args.number_rows).map(ColumnarValue::Array).map_err(external)
     }
 }
@@ -101,7 +113,12 @@ impl AggregateUDFImpl for RoutineAggregate {
     }
 }
 
-pub(crate) fn call(routine: Arc<Routine>, site: usize, runner: Option<RoutineRunner>, args: Vec<Expr>) -> Expr {
+pub(crate) fn call(
+    routine: Arc<Routine>,
+    site: usize,
+    runner: Option<RoutineRunner>,
+    args: Vec<Expr>,
+) -> Expr {
     ScalarUDF::from(RoutineFunction::new(routine, site, runner)).call(args)
 }
 
@@ -119,9 +136,10 @@ pub(crate) fn as_call(expr: &Expr) -> Option<(&Arc<Routine>, &[Expr])> {
 pub(crate) fn as_aggregate(expr: &Expr) -> Option<(&Arc<Routine>, &Expr)> {
     match expr {
         Expr::Alias(alias) => as_aggregate(&alias.expr),
-        Expr::AggregateFunction(call) => {
-            Some((&call.func.inner().downcast_ref::<RoutineAggregate>()?.0.routine, call.params.args.first()?))
-        }
+        Expr::AggregateFunction(call) => Some((
+            &call.func.inner().downcast_ref::<RoutineAggregate>()?.0.routine,
+            call.params.args.first()?,
+        )),
         _ => None,
     }
 }
@@ -134,7 +152,10 @@ pub(crate) fn has_call(expr: &Expr) -> bool {
 pub(crate) fn plan_calls(plan: &LogicalPlan, test: impl Fn(&Routine) -> bool) -> bool {
     let mut is_found = false;
     crate::bind::plans::visit_plan(plan, &mut |part| {
-        is_found |= as_call(part).map(|call| call.0).or(as_aggregate(part).map(|call| call.0)).is_some_and(|routine| test(routine));
+        is_found |= as_call(part)
+            .map(|call| call.0)
+            .or(as_aggregate(part).map(|call| call.0))
+            .is_some_and(|routine| test(routine));
     });
     is_found
 }
@@ -145,32 +166,55 @@ pub(crate) fn after_limits(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !plan_calls(&plan, |_| true) && side_effects::count_calls(&plan)? == 0 {
         return Ok(plan);
     }
-    Ok(plan.map_all_up(|node| Ok(after_limit(&node)?.map_or(Transformed::no(node), Transformed::yes)))?.data)
+    Ok(plan
+        .map_all_up(|node| Ok(after_limit(&node)?.map_or(Transformed::no(node), Transformed::yes)))?
+        .data)
 }
 
 fn after_limit(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     let LogicalPlan::Limit(limit) = plan else { return Ok(None) };
     if let Some(LogicalPlan::Projection(above)) = crate::unnest::below_projection(limit)? {
-        let with_input = |input| Projection::try_new_with_schema(above.expr.clone(), Arc::new(input), above.schema.clone());
-        return after_limit(&above.input)?.map(|input| with_input(input).map(LogicalPlan::Projection)).transpose();
+        let with_input = |input| {
+            Projection::try_new_with_schema(
+                above.expr.clone(),
+                Arc::new(input),
+                above.schema.clone(),
+            )
+        };
+        return after_limit(&above.input)?
+            .map(|input| with_input(input).map(LogicalPlan::Projection))
+            .transpose();
     }
     let LogicalPlan::Sort(sort) = limit.input.as_ref() else { return Ok(None) };
     let LogicalPlan::Projection(list) = sort.input.as_ref() else { return Ok(None) };
-    let (mut early, mut late) = (list.input.schema().columns().into_iter().map(Expr::Column).collect::<Vec<_>>(), Vec::new());
+    let (mut early, mut late) = (
+        list.input.schema().columns().into_iter().map(Expr::Column).collect::<Vec<_>>(),
+        Vec::new(),
+    );
     for (expr, column) in list.expr.iter().zip(list.schema.columns()) {
-        if sort.expr.iter().any(|key| key.expr.column_refs().contains(&column)) && !matches!(expr, Expr::Column(_)) {
+        if sort.expr.iter().any(|key| key.expr.column_refs().contains(&column))
+            && !matches!(expr, Expr::Column(_))
+        {
             early.push(expr.clone());
             late.push(Expr::Column(column));
         } else {
             late.push(expr.clone());
         }
     }
-    let has_late_call = late.iter().any(|expr| has_call(expr) || side_effects::has_side_effects(expr));
+    let has_late_call =
+        late.iter().any(|expr| has_call(expr) || side_effects::has_side_effects(expr));
     // A name of the list may also be one of its input.
-    let (true, Ok(early)) = (has_late_call, Projection::try_new(early, list.input.clone())) else { return Ok(None) };
-    let sorted = LogicalPlan::Sort(Sort { input: Arc::new(LogicalPlan::Projection(early)), ..sort.clone() });
+    let (true, Ok(early)) = (has_late_call, Projection::try_new(early, list.input.clone())) else {
+        return Ok(None);
+    };
+    let sorted =
+        LogicalPlan::Sort(Sort { input: Arc::new(LogicalPlan::Projection(early)), ..sort.clone() });
     let limited = LogicalPlan::Limit(Limit { input: Arc::new(sorted), ..limit.clone() });
-    Ok(Some(LogicalPlan::Projection(Projection::try_new_with_schema(late, Arc::new(limited), list.schema.clone())?)))
+    Ok(Some(LogicalPlan::Projection(Projection::try_new_with_schema(
+        late,
+        Arc::new(limited),
+        list.schema.clone(),
+    )?)))
 }
 
 fn misplaced(routine: &Routine) -> Error {

@@ -8,7 +8,9 @@ use crate::unnest::unnest;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::{ColumnarValue, Expr, Limit, LogicalPlan, ScalarUDF, Signature, SimpleScalarUDF, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, Limit, LogicalPlan, ScalarUDF, Signature, SimpleScalarUDF, Volatility,
+};
 use datafusion::optimizer::OptimizerContext;
 use eddyline_expr::rules::prune_columns;
 use eddyline_expr::walk::{WalkPlan, WalkTree};
@@ -17,11 +19,21 @@ use std::sync::Arc;
 const FENCE: &str = "eddy_evaluate";
 
 /// Built-in functions with side effects, besides those of advisory locks.
-const FUNCTIONS: [&str; 8] =
-    ["nextval", "setval", "set_config", "pg_notify", "pg_sleep", "pg_cancel_backend", "pg_terminate_backend", "pg_stat_statements_reset"];
+const FUNCTIONS: [&str; 8] = [
+    "nextval",
+    "setval",
+    "set_config",
+    "pg_notify",
+    "pg_sleep",
+    "pg_cancel_backend",
+    "pg_terminate_backend",
+    "pg_stat_statements_reset",
+];
 
 pub(crate) fn function_has_side_effects(name: &str) -> bool {
-    FUNCTIONS.contains(&name) || name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_")
+    FUNCTIONS.contains(&name)
+        || name.starts_with("pg_advisory_")
+        || name.starts_with("pg_try_advisory_")
 }
 
 fn is_call(expr: &Expr) -> bool {
@@ -47,7 +59,9 @@ pub(crate) fn count_calls(plan: &LogicalPlan) -> Result<usize> {
     sum(plan, |node| {
         let mut calls = 0;
         if let LogicalPlan::Projection(list) = node {
-            list.expr.iter().for_each(|expr| plans::visit(expr, &mut |part| calls += usize::from(is_call(part))));
+            list.expr.iter().for_each(|expr| {
+                plans::visit(expr, &mut |part| calls += usize::from(is_call(part)))
+            });
         }
         calls
     })
@@ -58,8 +72,14 @@ pub(crate) fn fence(plan: &LogicalPlan) -> Result<Option<Expr>> {
     if plan.schema().fields().is_empty() || count_calls(plan)? == 0 {
         return Ok(None);
     }
-    let pass = Arc::new(|_: &[ColumnarValue]| Ok(ColumnarValue::Scalar(ScalarValue::Boolean(Some(true)))));
-    let function = SimpleScalarUDF::new_with_signature(FENCE, Signature::variadic_any(Volatility::Volatile), DataType::Boolean, pass);
+    let pass =
+        Arc::new(|_: &[ColumnarValue]| Ok(ColumnarValue::Scalar(ScalarValue::Boolean(Some(true)))));
+    let function = SimpleScalarUDF::new_with_signature(
+        FENCE,
+        Signature::variadic_any(Volatility::Volatile),
+        DataType::Boolean,
+        pass,
+    );
     Ok(Some(ScalarUDF::from(function).call(plans::columns(plan))))
 }
 
@@ -72,24 +92,36 @@ pub(crate) fn without_fences(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> 
     if sum(plan, |node| usize::from(is_fence(node)))? == 0 {
         return Ok(None);
     }
-    let remove = |node: LogicalPlan| Ok(if is_fence(&node) { Transformed::yes(node.inputs()[0].clone()) } else { Transformed::no(node) });
+    let remove = |node: LogicalPlan| {
+        Ok(if is_fence(&node) {
+            Transformed::yes(node.inputs()[0].clone())
+        } else {
+            Transformed::no(node)
+        })
+    };
     Ok(Some(plan.clone().map_all_up(remove)?.data))
 }
 
 /// Removes the fences of a batch plan, unless it needs them.
 pub(crate) fn resolve_fences(plan: LogicalPlan) -> Result<LogicalPlan> {
     let Some(unfenced) = without_fences(&plan)? else { return Ok(plan) };
-    let pruned = prune_columns(Transformed::yes(unnest(unfenced.clone(), true)?), &OptimizerContext::new())?;
-    if count_calls(&pruned)? >= count_calls(&unfenced)? { Ok(unfenced) } else { Ok(plan.map_all_up(push_limit)?.data) }
+    let pruned =
+        prune_columns(Transformed::yes(unnest(unfenced.clone(), true)?), &OptimizerContext::new())?;
+    if count_calls(&pruned)? >= count_calls(&unfenced)? {
+        Ok(unfenced)
+    } else {
+        Ok(plan.map_all_up(push_limit)?.data)
+    }
 }
 
 /// Moves a LIMIT below fences, which the optimizer takes for real filters.
 fn push_limit(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match plan {
-        LogicalPlan::Limit(limit) if reads_fence(&limit.input) => LogicalPlan::clone(&limit.input).map_children(|input| {
-            let below = LogicalPlan::Limit(Limit { input: Arc::new(input), ..limit.clone() });
-            Ok(Transformed::yes(push_limit(below)?.data))
-        }),
+        LogicalPlan::Limit(limit) if reads_fence(&limit.input) => LogicalPlan::clone(&limit.input)
+            .map_children(|input| {
+                let below = LogicalPlan::Limit(Limit { input: Arc::new(input), ..limit.clone() });
+                Ok(Transformed::yes(push_limit(below)?.data))
+            }),
         other => Ok(Transformed::no(other)),
     }
 }

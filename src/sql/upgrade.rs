@@ -6,7 +6,9 @@ use crate::statement::{BindContext, BoundStatement, NoSystemTables};
 use crate::stream::table::{is_processing_time, table_graph};
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::{Catalog, Expr, FragmentGraph, FragmentHead, JobStatus, OperatorKind, Relation, RelationKind};
+use eddyline_protocol::{
+    Catalog, Expr, FragmentGraph, FragmentHead, JobStatus, OperatorKind, Relation, RelationKind,
+};
 use eddyline_types::{Error, ObjectId, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,11 +26,18 @@ pub fn repaired_defaults(table: &Relation) -> Option<(Relation, Vec<String>)> {
     }
     // Expressions are compared, not names: the column may have been renamed.
     let declared = declared_columns(&table.definition);
-    let declared = declared.iter().filter(|c| c.not_null).flat_map(|c| c.default.iter().chain(&c.generated));
-    let misread: BTreeSet<String> = declared.map(|expression| format!("{expression}{SUFFIX}")).collect();
+    let declared =
+        declared.iter().filter(|c| c.not_null).flat_map(|c| c.default.iter().chain(&c.generated));
+    let misread: BTreeSet<String> =
+        declared.map(|expression| format!("{expression}{SUFFIX}")).collect();
     let (mut repaired, mut names) = (table.clone(), Vec::new());
     for column in &mut repaired.columns {
-        if let Some(text) = column.default.as_mut().or(column.generated.as_mut()).filter(|text| misread.contains(*text)) {
+        if let Some(text) = column
+            .default
+            .as_mut()
+            .or(column.generated.as_mut())
+            .filter(|text| misread.contains(*text))
+        {
             text.truncate(text.len() - SUFFIX.len());
             column.required = true;
             names.push(column.name.clone());
@@ -39,14 +48,24 @@ pub fn repaired_defaults(table: &Relation) -> Option<(Relation, Vec<String>)> {
 
 /// Releases up to cabf067 did not mark a watermark over `proctime()`. Returns the change that does; `None` if the relation needs none.
 pub fn mark_processing_time(old: &Relation) -> Result<Option<CatalogChange>> {
-    if !old.time.watermark.as_ref().is_some_and(|def| !def.is_processing_time && is_processing_time(&old.columns[def.column])) {
+    if !old
+        .time
+        .watermark
+        .as_ref()
+        .is_some_and(|def| !def.is_processing_time && is_processing_time(&old.columns[def.column]))
+    {
         return Ok(None);
     }
     let mut new = old.clone();
     new.time.watermark.iter_mut().for_each(|def| def.is_processing_time = true);
-    let graph =
-        (new.kind == RelationKind::Table).then(|| table_graph(&Catalog::default(), &new, new.key.len()).map(Box::new)).transpose()?;
-    Ok(Some(CatalogChange::AlterTable { relation: Box::new(new), graph, from: old.columns.clone() }))
+    let graph = (new.kind == RelationKind::Table)
+        .then(|| table_graph(&Catalog::default(), &new, new.key.len()).map(Box::new))
+        .transpose()?;
+    Ok(Some(CatalogChange::AlterTable {
+        relation: Box::new(new),
+        graph,
+        from: old.columns.clone(),
+    }))
 }
 
 /// The columns in the CREATE TABLE and ALTER TABLE statements of a definition.
@@ -58,8 +77,13 @@ fn declared_columns(definition: &str) -> Vec<ColumnTree> {
         } else if let StatementTree::Object(object) = &statement.tree
             && let ObjectTree::AlterTable(alter) = object.as_ref()
         {
-            let added =
-                |action: &AlterAction| if let AlterAction::Add { column, .. } = action { Some(ColumnTree::clone(column)) } else { None };
+            let added = |action: &AlterAction| {
+                if let AlterAction::Add { column, .. } = action {
+                    Some(ColumnTree::clone(column))
+                } else {
+                    None
+                }
+            };
             columns.extend(alter.actions.iter().filter_map(added));
         }
     }
@@ -77,8 +101,8 @@ pub fn migrated_catalog(old: &Catalog) -> Catalog {
         let mut relation = Relation { needs_migration: false, ..Relation::clone(before) };
         let mut is_changed = relation.depends_on.iter().any(|upstream| changed.contains(upstream));
         // A table or plain view whose definition is refused today stays as it is.
-        let retyped =
-            matches!(relation.kind, RelationKind::Table | RelationKind::View).then(|| on_big_stack(|| retyped(&catalog, &relation)));
+        let retyped = matches!(relation.kind, RelationKind::Table | RelationKind::View)
+            .then(|| on_big_stack(|| retyped(&catalog, &relation)));
         let job = catalog.jobs.get_mut(&(*id).into()).map(Arc::make_mut);
         match (retyped, job) {
             (Some(Ok((view, _))), None) => relation = view,
@@ -106,7 +130,8 @@ pub fn migrated_catalog(old: &Catalog) -> Catalog {
 
 /// A table or plain view with the column types that its definition gives today, and a table's plan.
 fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<FragmentGraph>)> {
-    let parsed = parse(&old.definition)?.pop().ok_or_else(|| Error::internal("an empty definition"))?;
+    let parsed =
+        parse(&old.definition)?.pop().ok_or_else(|| Error::internal("an empty definition"))?;
     let context = BindContext {
         catalog: &catalog_without(catalog, &[old.id]),
         search_path: std::slice::from_ref(&old.schema_name),
@@ -121,7 +146,9 @@ fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<Fragme
         return Err(Error::internal("a definition does not create a relation"));
     };
     let mut new = old.clone();
-    for column in new.columns.iter_mut().chain(new.spec.iter_mut().flat_map(|spec| &mut spec.columns)) {
+    for column in
+        new.columns.iter_mut().chain(new.spec.iter_mut().flat_map(|spec| &mut spec.columns))
+    {
         if let Some(declared) = today.relation.columns.iter().find(|c| c.name == column.name) {
             column.data_type = eddyline_types::sql_types::legacy_storage(&declared.data_type);
         }
@@ -129,7 +156,11 @@ fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<Fragme
     if let (Some(spec), Some(declared)) = (&mut new.spec, &today.relation.spec) {
         spec.key = declared.key.clone();
     }
-    let graph = today.graph.is_some().then(|| table_graph(&Catalog::default(), &new, new.key.len())).transpose()?;
+    let graph = today
+        .graph
+        .is_some()
+        .then(|| table_graph(&Catalog::default(), &new, new.key.len()))
+        .transpose()?;
     Ok((new, graph))
 }
 
@@ -149,19 +180,27 @@ fn keeps_plan(graph: &FragmentGraph) -> bool {
         }
     }
     graph.fragments.iter().any(|f| matches!(f.head, FragmentHead::Source { .. }))
-        && expressions.iter().all(|expression| eddyline_expr::encode::decode(&expression.bytes).is_ok())
+        && expressions
+            .iter()
+            .all(|expression| eddyline_expr::encode::decode(&expression.bytes).is_ok())
 }
 
 /// The state of a float sum ended with `_N_neg_inf, _N_count`; now `_N_carry` follows.
 fn add_carry_columns(graph: &mut FragmentGraph) {
     let nodes = graph.fragments.iter().flat_map(|f| &f.chain);
-    let states: Vec<_> =
-        nodes.filter_map(|node| if let OperatorKind::HashAgg(agg) = &node.kind { Some(agg.state) } else { None }).collect();
+    let states: Vec<_> = nodes
+        .filter_map(|node| {
+            if let OperatorKind::HashAgg(agg) = &node.kind { Some(agg.state) } else { None }
+        })
+        .collect();
     for table in graph.tables.iter_mut().filter(|table| states.contains(&table.id)) {
         let mut fields = table.schema.fields().to_vec();
         for (at, field) in table.schema.fields().iter().enumerate().skip(table.key.len()).rev() {
             if let Some(call) = field.name().strip_suffix("neg_inf") {
-                fields.insert(at + 2, Arc::new(Field::new(format!("{call}carry"), DataType::Int64, false)));
+                fields.insert(
+                    at + 2,
+                    Arc::new(Field::new(format!("{call}carry"), DataType::Int64, false)),
+                );
             }
         }
         table.schema = Arc::new(Schema::new(fields));

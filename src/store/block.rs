@@ -70,7 +70,11 @@ impl SortedBlock {
                 BlockEpochs::Same(epoch) => BlockEpochs::Same(*epoch),
                 BlockEpochs::Each(epochs) => BlockEpochs::Each(epochs.slice(start, len)),
             },
-            tombstones: self.tombstones.as_ref().map(|t| t.slice(start, len)).filter(|t| t.count_set_bits() > 0),
+            tombstones: self
+                .tombstones
+                .as_ref()
+                .map(|t| t.slice(start, len))
+                .filter(|t| t.count_set_bits() > 0),
             rows: self.rows.slice(start, len),
         }
     }
@@ -82,7 +86,11 @@ impl SortedBlock {
             BlockEpochs::Each(epochs) => epochs.len() * 8,
         };
         let tombstones = self.tombstones.as_ref().map_or(0, |t| t.len() / 8);
-        data_bytes(&self.keys) + self.rows.columns().iter().map(|c| data_bytes(c.as_ref())).sum::<usize>() + epochs + tombstones + 256
+        data_bytes(&self.keys)
+            + self.rows.columns().iter().map(|c| data_bytes(c.as_ref())).sum::<usize>()
+            + epochs
+            + tombstones
+            + 256
     }
 
     /// The first row at or after `from` whose key is `>= key` (`> key` if `after`).
@@ -95,7 +103,13 @@ impl SortedBlock {
         let (mut low, mut step, wanted) = (0, self.len() / 8, key_prefix(key));
         while step > 0 {
             low += step
-                * (1..8).map(|probe| usize::from(prefix(&self.keys, (low + probe * step).min(self.len() - 1)) < wanted)).sum::<usize>();
+                * (1..8)
+                    .map(|probe| {
+                        usize::from(
+                            prefix(&self.keys, (low + probe * step).min(self.len() - 1)) < wanted,
+                        )
+                    })
+                    .sum::<usize>();
             (low, step) = (low.min(self.len() - 1), step / 8);
         }
         low
@@ -104,7 +118,11 @@ impl SortedBlock {
     /// [`SortedBlock::seek`] for a key that is probably close to `from`.
     pub(crate) fn gallop(&self, mut from: usize, key: &[u8]) -> usize {
         let (mut step, wanted) = (2, key_prefix(key));
-        while from + step < self.len() && prefix(&self.keys, from + step).cmp(&wanted).then_with(|| self.key(from + step).cmp(key)).is_lt()
+        while from + step < self.len()
+            && prefix(&self.keys, from + step)
+                .cmp(&wanted)
+                .then_with(|| self.key(from + step).cmp(key))
+                .is_lt()
         {
             (from, step) = (from + step, step * 4);
         }
@@ -115,7 +133,8 @@ impl SortedBlock {
         let (mut low, mut high, wanted) = (rows.start, rows.end, key_prefix(key));
         while low < high {
             let middle = low + (high - low) / 2;
-            let order = prefix(&self.keys, middle).cmp(&wanted).then_with(|| self.key(middle).cmp(key));
+            let order =
+                prefix(&self.keys, middle).cmp(&wanted).then_with(|| self.key(middle).cmp(key));
             if order.is_lt() || (after && order.is_eq()) {
                 low = middle + 1;
             } else {
@@ -126,7 +145,11 @@ impl SortedBlock {
     }
 
     /// The rows whose keys are inside the bounds.
-    pub(crate) fn range(&self, low: &Bound<Vec<u8>>, high: &Bound<Vec<u8>>) -> std::ops::Range<usize> {
+    pub(crate) fn range(
+        &self,
+        low: &Bound<Vec<u8>>,
+        high: &Bound<Vec<u8>>,
+    ) -> std::ops::Range<usize> {
         let start = match low {
             Bound::Unbounded => 0,
             Bound::Included(key) => self.seek(0, key, false),
@@ -161,7 +184,11 @@ pub(crate) fn prefix(keys: &BinaryArray, row: usize) -> u128 {
 }
 
 /// Validates a write: equal lengths, no null keys, strictly ascending keys.
-pub(crate) fn check_write(keys: &BinaryArray, rows: &RecordBatch, tombstones: Option<&BooleanArray>) -> Result<()> {
+pub(crate) fn check_write(
+    keys: &BinaryArray,
+    rows: &RecordBatch,
+    tombstones: Option<&BooleanArray>,
+) -> Result<()> {
     if keys.len() != rows.num_rows() || tombstones.is_some_and(|t| t.len() != keys.len()) {
         return Err(Error::internal("keys, rows and tombstones of a write have different lengths"));
     }
@@ -180,5 +207,6 @@ pub(crate) fn check_write(keys: &BinaryArray, rows: &RecordBatch, tombstones: Op
 /// A batch with the given row count even if it has no columns.
 pub(crate) fn batch(schema: SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    RecordBatch::try_new_with_options(schema, columns, &options).map_err(|e| Error::internal(format!("rows do not fit their schema: {e}")))
+    RecordBatch::try_new_with_options(schema, columns, &options)
+        .map_err(|e| Error::internal(format!("rows do not fit their schema: {e}")))
 }

@@ -73,7 +73,9 @@ impl SharedBuffer {
         let progress = self.progress.entry(table).or_default();
         if epoch <= progress.committed || epoch <= progress.sealed {
             let closed = progress.committed.max(progress.sealed);
-            return Err(Error::internal(format!("table {table} was written at epoch {epoch}, but {closed} is closed")));
+            return Err(Error::internal(format!(
+                "table {table} was written at epoch {epoch}, but {closed} is closed"
+            )));
         }
         self.bytes += block.memory_bytes();
         let buffer = Arc::make_mut(self.buffers.entry(table).or_default());
@@ -89,7 +91,9 @@ impl SharedBuffer {
         for table in &tables {
             let progress = self.progress.entry(*table).or_default();
             if epoch <= progress.committed || epoch <= progress.sealed {
-                return Err(Error::internal(format!("epoch {epoch} of table {table} was uploaded before")));
+                return Err(Error::internal(format!(
+                    "epoch {epoch} of table {table} was uploaded before"
+                )));
             }
         }
         Ok(tables.into_iter().map(|table| self.seal_table(table, epoch)).collect())
@@ -108,18 +112,43 @@ impl SharedBuffer {
         let from = progress.sealed.max(progress.committed);
         let range = (Bound::Excluded(from), Bound::Included(epoch.max(from)));
         let buffer = self.buffers.get(&table).into_iter();
-        let blocks = buffer.clone().flat_map(|buffer| buffer.epochs.range(range)).flat_map(|(_, blocks)| blocks.clone()).collect();
-        let spilled = SpilledRuns(buffer.flat_map(|buffer| &buffer.spilled.0).filter(|run| run.epoch > from).cloned().collect());
-        SealedTable { table, blocks, spilled, behind: from > progress.committed, generation: progress.generation }
+        let blocks = buffer
+            .clone()
+            .flat_map(|buffer| buffer.epochs.range(range))
+            .flat_map(|(_, blocks)| blocks.clone())
+            .collect();
+        let spilled = SpilledRuns(
+            buffer
+                .flat_map(|buffer| &buffer.spilled.0)
+                .filter(|run| run.epoch > from)
+                .cloned()
+                .collect(),
+        );
+        SealedTable {
+            table,
+            blocks,
+            spilled,
+            behind: from > progress.committed,
+            generation: progress.generation,
+        }
     }
 
     /// The rows up to an epoch of those tables that have no upload in flight.
     pub(crate) fn spillable(&mut self, tables: &[TableId], epoch: Epoch) -> Vec<SealedTable> {
-        tables.iter().map(|table| self.unsealed(*table, epoch)).filter(|share| !share.behind).collect()
+        tables
+            .iter()
+            .map(|table| self.unsealed(*table, epoch))
+            .filter(|share| !share.behind)
+            .collect()
     }
 
     /// Replaces a table's rows up to an epoch, unless they were rolled back.
-    pub(crate) fn set_spilled(&mut self, (table, generation): (TableId, u64), epoch: Epoch, spilled: SpilledRuns) {
+    pub(crate) fn set_spilled(
+        &mut self,
+        (table, generation): (TableId, u64),
+        epoch: Epoch,
+        spilled: SpilledRuns,
+    ) {
         if self.progress.get(&table).is_some_and(|progress| progress.generation == generation) {
             self.replace_upto(table, epoch, spilled);
         }
@@ -136,7 +165,9 @@ impl SharedBuffer {
 
     /// An upload succeeded. An error if it was made void meanwhile.
     pub(crate) fn uploaded(&mut self, sealed: &[(TableId, u64)], epoch: Epoch) -> Result<()> {
-        if sealed.iter().any(|(table, generation)| self.progress.get(table).is_none_or(|p| p.generation != *generation)) {
+        if sealed.iter().any(|(table, generation)| {
+            self.progress.get(table).is_none_or(|p| p.generation != *generation)
+        }) {
             return Err(Error::new(
                 ErrorKind::Conflict,
                 SqlState::SERIALIZATION_FAILURE,
@@ -158,7 +189,9 @@ impl SharedBuffer {
     /// An upload failed: it and all later ones of its tables are void, and the next one takes their rows.
     pub(crate) fn failed(&mut self, sealed: &[(TableId, u64)]) {
         for (table, generation) in sealed {
-            if let Some(progress) = self.progress.get_mut(table).filter(|p| p.generation == *generation) {
+            if let Some(progress) =
+                self.progress.get_mut(table).filter(|p| p.generation == *generation)
+            {
                 progress.generation += 1;
                 progress.running.clear();
                 progress.sealed = progress.uploaded.max(progress.committed);
@@ -177,8 +210,22 @@ impl SharedBuffer {
         progress.sealed = progress.sealed.max(epoch);
         progress.running.retain(|(e, _)| *e > epoch);
         let Some(buffer) = self.buffers.get(&table) else { return };
-        if buffer.spilled.0.iter().map(|run| &run.epoch).chain(buffer.epochs.keys()).next().is_some_and(|first| *first <= epoch) {
-            self.replace_upto(table, epoch, SpilledRuns(buffer.spilled.0.iter().filter(|run| run.epoch > epoch).cloned().collect()));
+        if buffer
+            .spilled
+            .0
+            .iter()
+            .map(|run| &run.epoch)
+            .chain(buffer.epochs.keys())
+            .next()
+            .is_some_and(|first| *first <= epoch)
+        {
+            self.replace_upto(
+                table,
+                epoch,
+                SpilledRuns(
+                    buffer.spilled.0.iter().filter(|run| run.epoch > epoch).cloned().collect(),
+                ),
+            );
         }
     }
 

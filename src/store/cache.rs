@@ -63,7 +63,8 @@ impl BlockCache {
             BlockCacheEntry::Block(block) => Some(block.clone()),
             BlockCacheEntry::Section(_) | BlockCacheEntry::Column(_) => None,
         });
-        let counter = if found.is_some() { &self.counters.block_hits } else { &self.counters.block_misses };
+        let counter =
+            if found.is_some() { &self.counters.block_hits } else { &self.counters.block_misses };
         self.counters.block_lookups[usize::from(found.is_some())].fetch_add(1, Ordering::Relaxed);
         counter.increment(1);
         found
@@ -74,7 +75,11 @@ impl BlockCache {
             BlockCacheEntry::Section(section) => Some(section.clone()),
             BlockCacheEntry::Block(_) | BlockCacheEntry::Column(_) => None,
         });
-        let counter = if found.is_some() { &self.counters.section_hits } else { &self.counters.section_misses };
+        let counter = if found.is_some() {
+            &self.counters.section_hits
+        } else {
+            &self.counters.section_misses
+        };
         counter.increment(1);
         found
     }
@@ -104,7 +109,11 @@ impl BlockCache {
 
     /// What scans cache is evicted first, so that it does not displace the blocks of key lookups.
     fn insert_scanned(&self, key: CacheKey, entry: BlockCacheEntry) {
-        self.foyer.insert_with_properties(key, entry, CacheProperties::default().with_hint(Hint::Low));
+        self.foyer.insert_with_properties(
+            key,
+            entry,
+            CacheProperties::default().with_hint(Hint::Low),
+        );
     }
 
     /// Does not count as a lookup.

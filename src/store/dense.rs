@@ -29,18 +29,31 @@ impl StoreSnapshot {
         }
         let (first, last) = (prefixes.value(0), prefixes.value(prefixes.len() - 1));
         let vnodes = usize::from(vnode_of(last) - vnode_of(first)) + 1;
-        if self.row_versions(table, epoch)? / VNODE_COUNT * vnodes > prefixes.len() * ROWS_PER_LOOKUP {
+        if self.row_versions(table, epoch)? / VNODE_COUNT * vnodes
+            > prefixes.len() * ROWS_PER_LOOKUP
+        {
             return Ok(None);
         }
         let stored = Vec::from_iter(BTreeSet::from_iter(columns.iter().copied()));
-        let places = Vec::from_iter(columns.iter().map(|column| stored.partition_point(|other| other < column)));
+        let places = Vec::from_iter(
+            columns.iter().map(|column| stored.partition_point(|other| other < column)),
+        );
         let range = (Bound::Included(first.to_vec()), prefix_range(last.to_vec()).1);
-        let batches = self.scan(table, epoch, ScanOptions { range, columns: Some(stored), with_keys: true, ..ScanOptions::default() });
+        let batches = self.scan(
+            table,
+            epoch,
+            ScanOptions { range, columns: Some(stored), with_keys: true, ..ScanOptions::default() },
+        );
         let (prefixes, mut next) = (prefixes.clone(), 0);
         let found = batches.map(move |batch| {
             let batch = batch?;
             let keys = batch.column(batch.num_columns() - 1).as_binary().clone();
-            let block = SortedBlock { keys, epochs: BlockEpochs::Same(epoch), tombstones: None, rows: batch.project(&places)? };
+            let block = SortedBlock {
+                keys,
+                epochs: BlockEpochs::Same(epoch),
+                tombstones: None,
+                rows: batch.project(&places)?,
+            };
             let (mut rows, mut row) = (Vec::new(), 0);
             while next < prefixes.len() && row < block.len() {
                 row = block.gallop(row, prefixes.value(next));

@@ -6,7 +6,16 @@
 /// Bits per key. With eight bits set in one block about 1 % of absent keys are reported.
 const BITS_PER_KEY: usize = 11;
 
-const SALTS: [u32; 8] = [0x47b6_137b, 0x4497_4d91, 0x8824_ad5b, 0xa2b7_289d, 0x7054_95c7, 0x2df1_424b, 0x9efc_4947, 0x5c6b_fb31];
+const SALTS: [u32; 8] = [
+    0x47b6_137b,
+    0x4497_4d91,
+    0x8824_ad5b,
+    0xa2b7_289d,
+    0x7054_95c7,
+    0x2df1_424b,
+    0x9efc_4947,
+    0x5c6b_fb31,
+];
 
 /// The hash of a table key that filters use. It is on disk.
 pub(crate) fn hash(key: &[u8]) -> u64 {
@@ -44,7 +53,8 @@ impl BloomFilter {
             return false;
         }
         let block = &self.blocks[index(hash, self.blocks.len())];
-        block.iter().zip(SALTS).fold(0, |missing, (word, salt)| missing | (!word & bit(hash, salt))) == 0
+        block.iter().zip(SALTS).fold(0, |missing, (word, salt)| missing | (!word & bit(hash, salt)))
+            == 0
     }
 
     /// Keeps the positions whose hash may be in the filter. Branch-free, so that cache misses overlap.
@@ -68,7 +78,11 @@ impl BloomFilter {
         if !bytes.len().is_multiple_of(32) {
             return None;
         }
-        let block = |bytes: &[u8]| std::array::from_fn(|i| u32::from_le_bytes(bytes[i * 4..i * 4 + 4].try_into().expect("four bytes")));
+        let block = |bytes: &[u8]| {
+            std::array::from_fn(|i| {
+                u32::from_le_bytes(bytes[i * 4..i * 4 + 4].try_into().expect("four bytes"))
+            })
+        };
         Some(BloomFilter { blocks: bytes.chunks_exact(32).map(block).collect() })
     }
 
@@ -95,7 +109,8 @@ mod tests {
         let hashes: Vec<u64> = (0..20_000u64).map(|i| hash(&i.to_be_bytes())).collect();
         let filter = BloomFilter::build(&hashes);
         assert!(hashes.iter().all(|h| filter.may_contain(*h)));
-        let wrong = (20_000..120_000u64).filter(|i| filter.may_contain(hash(&i.to_be_bytes()))).count();
+        let wrong =
+            (20_000..120_000u64).filter(|i| filter.may_contain(hash(&i.to_be_bytes()))).count();
         assert!(wrong < 1_500, "{wrong} of 100,000 absent keys pass");
         assert_eq!(BloomFilter::from_bytes(&filter.to_bytes()).unwrap(), filter);
         assert!(!BloomFilter::build(&[]).may_contain(7));

@@ -33,7 +33,10 @@ impl Store {
     }
 
     /// Writes the oldest segment and passes the delta to `commit`; `None` if the memtable is empty or another flush runs.
-    pub async fn flush_once<T>(&self, commit: impl FnOnce(VersionDelta) -> T) -> Result<Option<T::Output>>
+    pub async fn flush_once<T>(
+        &self,
+        commit: impl FnOnce(VersionDelta) -> T,
+    ) -> Result<Option<T::Output>>
     where
         T: Future,
     {
@@ -46,9 +49,13 @@ impl Store {
             (claims.claim(&levels.version, [MEMTABLE_LEVEL].into()), levels)
         };
         let Some(oldest) = levels.memtable.first() else { return Ok(None) };
-        let live = oldest.tables.iter().filter(|(table, _)| levels.version.committed.contains_key(*table));
-        let tables: Vec<_> =
-            live.map(|(table, runs)| (*table, MemtableRun::over(runs.to_vec()), self.inner.prefix_bytes(*table))).collect();
+        let live =
+            oldest.tables.iter().filter(|(table, _)| levels.version.committed.contains_key(*table));
+        let tables: Vec<_> = live
+            .map(|(table, runs)| {
+                (*table, MemtableRun::over(runs.to_vec()), self.inner.prefix_bytes(*table))
+            })
+            .collect();
         let flushed = Some(oldest.segment.blocks.clone());
         let writer = SstOrigin::Compaction(levels.version.id);
         // A stalled flush must not pin files.
@@ -63,7 +70,13 @@ impl Store {
             }
             crate::upload::send(builder, &files).await
         };
-        let added = self.inner.put_files(writer, |_, _| None, encode).await?.into_iter().map(|file| (0, file)).collect();
+        let added = self
+            .inner
+            .put_files(writer, |_, _| None, encode)
+            .await?
+            .into_iter()
+            .map(|file| (0, file))
+            .collect();
         Ok(Some(commit(VersionDelta { added, flushed, ..VersionDelta::default() }).await))
     }
 }

@@ -35,7 +35,10 @@ pub trait DeletionAuthority: Send + Sync {
 }
 
 /// Runs one garbage collection pass and returns the number of deleted files.
-pub(crate) async fn collect(inner: &StoreInner, authority: &dyn DeletionAuthority) -> Result<usize> {
+pub(crate) async fn collect(
+    inner: &StoreInner,
+    authority: &dyn DeletionAuthority,
+) -> Result<usize> {
     let advance_fence = || {
         let version = &inner.levels().version;
         let oldest = inner.scheduler.lock().claims.oldest_base(version);
@@ -83,6 +86,8 @@ impl DeadFiles {
     fn past_grace(&self, dead: BTreeSet<String>, grace: Duration) -> BTreeSet<String> {
         let (mut seen, now) = (self.0.lock(), clock::now());
         seen.retain(|file, _| dead.contains(file));
-        dead.into_iter().filter(|file| now.duration_since(*seen.entry(file.clone()).or_insert(now)) >= grace).collect()
+        dead.into_iter()
+            .filter(|file| now.duration_since(*seen.entry(file.clone()).or_insert(now)) >= grace)
+            .collect()
     }
 }

@@ -6,7 +6,10 @@ use crate::levels::{FilePart, TableRun};
 use crate::snapshot::StoreSnapshot;
 use crate::source::check_schema;
 use crate::sst::read::{SstFile, SstSection};
-use arrow::array::{Array, ArrayAccessor, ArrayRef, AsArray, BinaryArray, BooleanArray, PrimitiveArray, RecordBatch, downcast_primitive};
+use arrow::array::{
+    Array, ArrayAccessor, ArrayRef, AsArray, BinaryArray, BooleanArray, PrimitiveArray,
+    RecordBatch, downcast_primitive,
+};
 use arrow::compute::interleave;
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_protocol::initial_default;
@@ -97,17 +100,26 @@ pub(crate) async fn get_in_passes(
     columns: Option<&[usize]>,
 ) -> Result<(Vec<usize>, RecordBatch)> {
     let (keys, origins) = eddyline_types::key::sorted(keys)?;
-    let size = KEYS_PER_PASS.max(snapshot.levels().files.context.cache.capacity_bytes() / BLOCK_BYTES);
+    let size =
+        KEYS_PER_PASS.max(snapshot.levels().files.context.cache.capacity_bytes() / BLOCK_BYTES);
     let mut batches = Vec::new();
     let mut found = Vec::new();
     for (pass, origins) in origins.chunks(size).enumerate() {
-        let (positions, rows) = get(snapshot, table, epoch, &keys.slice(pass * size, origins.len()), columns).await?;
-        found.extend(positions.into_iter().enumerate().map(|(row, at)| (origins[at] as usize, (pass, row))));
+        let (positions, rows) =
+            get(snapshot, table, epoch, &keys.slice(pass * size, origins.len()), columns).await?;
+        found.extend(
+            positions.into_iter().enumerate().map(|(row, at)| (origins[at] as usize, (pass, row))),
+        );
         batches.push(rows);
     }
     found.sort_unstable();
     let (positions, places): (Vec<usize>, Vec<_>) = found.into_iter().unzip();
-    let column = |at| interleave(&batches.iter().map(|rows| rows.column(at).as_ref()).collect::<Vec<_>>(), &places);
+    let column = |at| {
+        interleave(
+            &batches.iter().map(|rows| rows.column(at).as_ref()).collect::<Vec<_>>(),
+            &places,
+        )
+    };
     let arrays = (0..batches[0].num_columns()).map(column).collect::<Result<_, _>>()?;
     Ok((positions, block::batch(batches[0].schema(), arrays, places.len())?))
 }
@@ -123,18 +135,27 @@ pub(crate) fn gather(
         None => stored.clone(),
         Some(columns) => Arc::new(stored.project(columns)?),
     };
-    let wanted: Vec<usize> = columns.map_or_else(|| (0..stored.fields().len()).collect(), <[usize]>::to_vec);
+    let wanted: Vec<usize> =
+        columns.map_or_else(|| (0..stored.fields().len()).collect(), <[usize]>::to_vec);
     let mut arrays = Vec::with_capacity(wanted.len());
     for column in wanted {
-        let mut sources: Vec<&dyn Array> = blocks.iter().filter_map(|block| Some(block.rows.columns().get(column)?.as_ref())).collect();
+        let mut sources: Vec<&dyn Array> = blocks
+            .iter()
+            .filter_map(|block| Some(block.rows.columns().get(column)?.as_ref()))
+            .collect();
         arrays.push(if sources.is_empty() {
             initial_default::column(stored.field(column), rows.len())?
         } else if sources.len() == blocks.len() {
             pick(&sources, rows)?
         } else {
             let default = initial_default::column(stored.field(column), 1)?;
-            sources = blocks.iter().map(|block| block.rows.columns().get(column).unwrap_or(&default).as_ref()).collect();
-            let place = |(block, row): &(usize, usize)| (*block, if column < blocks[*block].rows.num_columns() { *row } else { 0 });
+            sources = blocks
+                .iter()
+                .map(|block| block.rows.columns().get(column).unwrap_or(&default).as_ref())
+                .collect();
+            let place = |(block, row): &(usize, usize)| {
+                (*block, if column < blocks[*block].rows.num_columns() { *row } else { 0 })
+            };
             interleave(&sources, &rows.iter().map(place).collect::<Vec<_>>())?
         });
     }
@@ -143,18 +164,30 @@ pub(crate) fn gather(
 
 /// Arrow's `interleave` inspects every source first, which costs more than the copy when each gives a row or two.
 fn pick(sources: &[&dyn Array], rows: &[(usize, usize)]) -> Result<ArrayRef> {
-    fn values<A: ArrayAccessor>(sources: Vec<A>, rows: &[(usize, usize)]) -> impl Iterator<Item = Option<A::Item>> {
-        rows.iter().map(move |(source, row)| sources[*source].is_valid(*row).then(|| sources[*source].value(*row)))
+    fn values<A: ArrayAccessor>(
+        sources: Vec<A>,
+        rows: &[(usize, usize)],
+    ) -> impl Iterator<Item = Option<A::Item>> {
+        rows.iter().map(move |(source, row)| {
+            sources[*source].is_valid(*row).then(|| sources[*source].value(*row))
+        })
     }
     let of = sources[0].data_type();
     macro_rules! primitive {
         ($native:ty) => {{
             let sources = sources.iter().map(|source| source.as_primitive::<$native>()).collect();
-            Arc::new(values(sources, rows).collect::<PrimitiveArray<$native>>().with_data_type(of.clone()))
+            Arc::new(
+                values(sources, rows)
+                    .collect::<PrimitiveArray<$native>>()
+                    .with_data_type(of.clone()),
+            )
         }};
     }
     Ok(match of {
-        DataType::Boolean => Arc::new(BooleanArray::from_iter(values(sources.iter().map(|source| source.as_boolean()).collect(), rows))),
+        DataType::Boolean => Arc::new(BooleanArray::from_iter(values(
+            sources.iter().map(|source| source.as_boolean()).collect(),
+            rows,
+        ))),
         _ if sources.len() < 8 || rows.len() > 2 * sources.len() => interleave(sources, rows)?,
         _ => downcast_primitive! { of => (primitive), _ => interleave(sources, rows)? },
     })
@@ -243,7 +276,12 @@ impl<'a> MultiGet<'a> {
     }
 
     /// Searches local runs one by one, since a newer one may spare the others. From the first remote run on, all are probed at once.
-    async fn search_runs(&mut self, table: TableId, runs: &[TableRun<'_>], stored: &SchemaRef) -> Result<()> {
+    async fn search_runs(
+        &mut self,
+        table: TableId,
+        runs: &[TableRun<'_>],
+        stored: &SchemaRef,
+    ) -> Result<()> {
         let mut probed: Option<std::vec::IntoIter<CandidateBlocks>> = None;
         for (at, run) in runs.iter().enumerate() {
             if self.open.is_empty() {
@@ -252,12 +290,24 @@ impl<'a> MultiGet<'a> {
             match run {
                 TableRun::Memtable(run) => self.search_open(&run.block()?),
                 TableRun::Files(_) if self.hashes.is_empty() => {
-                    self.hashes = self.order.iter().map(|position| filter::hash(self.keys.value(*position as usize))).collect();
+                    self.hashes = self
+                        .order
+                        .iter()
+                        .map(|position| filter::hash(self.keys.value(*position as usize)))
+                        .collect();
                 }
                 TableRun::Files(_) => {}
             }
-            if probed.is_none() && run.parts().iter().any(|part| !self.open_in(part).is_empty() && !part.file.is_local()) {
-                let probes: Vec<_> = runs[at..].iter().map(|run| self.probe_run(table, run.parts(), stored)).collect();
+            if probed.is_none()
+                && run
+                    .parts()
+                    .iter()
+                    .any(|part| !self.open_in(part).is_empty() && !part.file.is_local())
+            {
+                let probes: Vec<_> = runs[at..]
+                    .iter()
+                    .map(|run| self.probe_run(table, run.parts(), stored))
+                    .collect();
                 probed = Some(try_join_all(probes).await?.into_iter());
             }
             match &mut probed {
@@ -285,22 +335,38 @@ impl<'a> MultiGet<'a> {
 
     /// The open keys within the key range of a file.
     fn open_in(&self, part: &FilePart) -> &[u32] {
-        let from = &self.open[self.open.partition_point(|place| self.key(*place) < &*part.table().first_key)..];
+        let from = &self.open
+            [self.open.partition_point(|place| self.key(*place) < &*part.table().first_key)..];
         &from[..from.partition_point(|place| part.may_hold(self.key(*place)))]
     }
 
-    async fn probe_run(&self, table: TableId, parts: &[FilePart], stored: &SchemaRef) -> Result<CandidateBlocks> {
-        let probes: Vec<_> =
-            parts.iter().filter(|part| !self.open_in(part).is_empty()).map(|part| self.probe(table, part, stored)).collect();
+    async fn probe_run(
+        &self,
+        table: TableId,
+        parts: &[FilePart],
+        stored: &SchemaRef,
+    ) -> Result<CandidateBlocks> {
+        let probes: Vec<_> = parts
+            .iter()
+            .filter(|part| !self.open_in(part).is_empty())
+            .map(|part| self.probe(table, part, stored))
+            .collect();
         Ok(try_join_all(probes).await?.into_iter().flatten().collect())
     }
 
     /// Loads the blocks of a file that may hold open keys.
-    async fn probe(&self, table: TableId, part: &FilePart, stored: &SchemaRef) -> Result<CandidateBlocks> {
+    async fn probe(
+        &self,
+        table: TableId,
+        part: &FilePart,
+        stored: &SchemaRef,
+    ) -> Result<CandidateBlocks> {
         let Some(section) = part.file.section(table).await? else { return Ok(Vec::new()) };
         check_schema(table, &part.file, &section, stored)?;
         let mut wanted: Vec<(usize, Vec<u32>)> = vec![];
-        for place in section.filter.passing(self.open_in(part).to_vec(), |place| self.hashes[place as usize]) {
+        for place in
+            section.filter.passing(self.open_in(part).to_vec(), |place| self.hashes[place as usize])
+        {
             let Some(number) = section.block_of(self.key(place)) else { continue };
             match wanted.last_mut() {
                 Some((last, places)) if *last == number => places.push(place),
@@ -313,9 +379,19 @@ impl<'a> MultiGet<'a> {
 }
 
 /// Loads blocks by ascending number, through the cache. On a remote store all misses take one round of requests.
-pub(crate) async fn load(file: &Arc<SstFile>, section: &SstSection, wanted: &[usize]) -> Result<Vec<Arc<SortedBlock>>> {
-    let mut blocks: Vec<Option<Arc<SortedBlock>>> = wanted.iter().map(|number| file.cached_block(section, *number)).collect();
-    let missing: Vec<usize> = wanted.iter().zip(&blocks).filter(|(_, block)| block.is_none()).map(|(number, _)| *number).collect();
+pub(crate) async fn load(
+    file: &Arc<SstFile>,
+    section: &SstSection,
+    wanted: &[usize],
+) -> Result<Vec<Arc<SortedBlock>>> {
+    let mut blocks: Vec<Option<Arc<SortedBlock>>> =
+        wanted.iter().map(|number| file.cached_block(section, *number)).collect();
+    let missing: Vec<usize> = wanted
+        .iter()
+        .zip(&blocks)
+        .filter(|(_, block)| block.is_none())
+        .map(|(number, _)| *number)
+        .collect();
     if !missing.is_empty() {
         let is_local = file.is_local();
         if !is_local {
@@ -323,14 +399,23 @@ pub(crate) async fn load(file: &Arc<SstFile>, section: &SstSection, wanted: &[us
         }
         let batches = missing.chunks(if is_local { BLOCKS_PER_LOAD } else { usize::MAX });
         let loads: Vec<_> = batches.map(|numbers| load_missing(file, section, numbers)).collect();
-        let loaded: Vec<Vec<Arc<SortedBlock>>> = futures::stream::iter(loads).buffered(CONCURRENT_LOADS).try_collect().await?;
+        let loaded: Vec<Vec<Arc<SortedBlock>>> =
+            futures::stream::iter(loads).buffered(CONCURRENT_LOADS).try_collect().await?;
         let mut loaded = loaded.into_iter().flatten();
         blocks.iter_mut().filter(|block| block.is_none()).for_each(|block| *block = loaded.next());
     }
     Ok(blocks.into_iter().flatten().collect())
 }
 
-async fn load_missing(file: &SstFile, section: &SstSection, numbers: &[usize]) -> Result<Vec<Arc<SortedBlock>>> {
+async fn load_missing(
+    file: &SstFile,
+    section: &SstSection,
+    numbers: &[usize],
+) -> Result<Vec<Arc<SortedBlock>>> {
     let encoded = file.fetch(section, numbers, true).await?;
-    numbers.iter().zip(encoded).map(|(number, block)| file.decode_and_cache(section, *number, &block)).collect()
+    numbers
+        .iter()
+        .zip(encoded)
+        .map(|(number, block)| file.decode_and_cache(section, *number, &block))
+        .collect()
 }

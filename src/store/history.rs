@@ -43,11 +43,19 @@ impl HistoryRetention {
     }
 
     /// The tables whose history starts with this commit.
-    pub(crate) fn begins(&self, committed: &[(TableId, Epoch)], version: &StoreVersion) -> Vec<(TableId, Epoch)> {
+    pub(crate) fn begins(
+        &self,
+        committed: &[(TableId, Epoch)],
+        version: &StoreVersion,
+    ) -> Vec<(TableId, Epoch)> {
         let followed = self.followed();
         let kept = self.tables.lock();
         let is_kept = |table| kept.contains(table) || followed.contains_key(table);
-        committed.iter().filter(|(table, _)| is_kept(table) && !version.history.contains_key(table)).copied().collect()
+        committed
+            .iter()
+            .filter(|(table, _)| is_kept(table) && !version.history.contains_key(table))
+            .copied()
+            .collect()
     }
 
     pub(crate) fn first_keys(&self) -> Arc<BTreeMap<TableId, Vec<u8>>> {
@@ -58,7 +66,13 @@ impl HistoryRetention {
     pub(crate) fn horizons(&self, version: &StoreVersion) -> BTreeMap<TableId, Epoch> {
         let followed = self.followed();
         let of_all = Epoch(self.horizon.load(Ordering::Relaxed));
-        version.history.keys().map(|table| (*table, followed.get(table).map_or(of_all, |followed| of_all.min(*followed)))).collect()
+        version
+            .history
+            .keys()
+            .map(|table| {
+                (*table, followed.get(table).map_or(of_all, |followed| of_all.min(*followed)))
+            })
+            .collect()
     }
 
     pub(crate) fn forget_table(&self, table: TableId) {
@@ -66,13 +80,22 @@ impl HistoryRetention {
     }
 
     /// The epoch up to which a compaction may discard the history of each table.
-    pub(crate) fn left(&self, task: &CompactionTask, version: &StoreVersion) -> BTreeMap<TableId, Epoch> {
+    pub(crate) fn left(
+        &self,
+        task: &CompactionTask,
+        version: &StoreVersion,
+    ) -> BTreeMap<TableId, Epoch> {
         let horizons = self.horizons(version);
         let mut left = BTreeMap::new();
         for file in task.merged.iter().flatten() {
-            for (part, horizon) in file.tables.iter().filter_map(|part| Some((part, *horizons.get(&part.table)?))) {
+            for (part, horizon) in
+                file.tables.iter().filter_map(|part| Some((part, *horizons.get(&part.table)?)))
+            {
                 // The file's newest epoch may be another table's: a reader at this table's newest commit has missed nothing.
-                let newest = version.committed.get(&part.table).map_or(file.epochs.1, |committed| file.epochs.1.min(*committed));
+                let newest = version
+                    .committed
+                    .get(&part.table)
+                    .map_or(file.epochs.1, |committed| file.epochs.1.min(*committed));
                 let first: &mut Epoch = left.entry(part.table).or_default();
                 *first = newest.min(horizon).max(*first);
             }

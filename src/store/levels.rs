@@ -103,15 +103,21 @@ pub(crate) struct OpenFiles {
 }
 
 impl OpenFiles {
-    fn open(version: &StoreVersion, previous: Option<&OpenFiles>, context: &Arc<ReadContext>) -> Self {
+    fn open(
+        version: &StoreVersion,
+        previous: Option<&OpenFiles>,
+        context: &Arc<ReadContext>,
+    ) -> Self {
         let mut files = BTreeMap::new();
         let mut tables: BTreeMap<TableId, Vec<TableChain>> = BTreeMap::new();
         for (level, ssts) in version.levels.iter().enumerate() {
             let mut chains: BTreeMap<TableId, Vec<FilePart>> = BTreeMap::new();
-            let newest_first: Box<dyn Iterator<Item = _>> = if level == 0 { Box::new(ssts.iter().rev()) } else { Box::new(ssts.iter()) };
+            let newest_first: Box<dyn Iterator<Item = _>> =
+                if level == 0 { Box::new(ssts.iter().rev()) } else { Box::new(ssts.iter()) };
             for (newer_files, info) in newest_first.enumerate() {
                 let open = previous.and_then(|p| p.files.get(&info.object)).cloned();
-                let file = open.unwrap_or_else(|| Arc::new(SstFile::new(info.clone(), context.clone())));
+                let file =
+                    open.unwrap_or_else(|| Arc::new(SstFile::new(info.clone(), context.clone())));
                 files.insert(info.object.clone(), file.clone());
                 for (entry, table) in info.tables.iter().enumerate() {
                     let part = FilePart { file: file.clone(), entry };
@@ -128,7 +134,10 @@ impl OpenFiles {
             }
             for (table, mut chain) in chains {
                 chain.sort_by(|a, b| a.table().first_key.cmp(&b.table().first_key));
-                tables.entry(table).or_default().push(TableChain { newer_files: usize::MAX, parts: chain });
+                tables
+                    .entry(table)
+                    .or_default()
+                    .push(TableChain { newer_files: usize::MAX, parts: chain });
             }
         }
         OpenFiles { context: context.clone(), files, tables }
@@ -141,13 +150,27 @@ impl OpenFiles {
 
 impl OpenVersion {
     /// Opens a version, and shares what has not changed with the previous one.
-    pub(crate) fn open(version: Arc<StoreVersion>, previous: Option<&OpenVersion>, context: &Arc<ReadContext>) -> Self {
+    pub(crate) fn open(
+        version: Arc<StoreVersion>,
+        previous: Option<&OpenVersion>,
+        context: &Arc<ReadContext>,
+    ) -> Self {
         let files = match previous {
-            Some(previous) if Arc::ptr_eq(&previous.version.levels, &version.levels) => previous.files.clone(),
-            _ => Arc::new(OpenFiles::open(&version, previous.map(|previous| &*previous.files), context)),
+            Some(previous) if Arc::ptr_eq(&previous.version.levels, &version.levels) => {
+                previous.files.clone()
+            }
+            _ => Arc::new(OpenFiles::open(
+                &version,
+                previous.map(|previous| &*previous.files),
+                context,
+            )),
         };
         let earlier = previous.map_or(&[][..], |previous| &previous.memtable);
-        let memtable = version.memtable.segments().map(|segment| OpenSegment::open(&version, segment, earlier)).collect();
+        let memtable = version
+            .memtable
+            .segments()
+            .map(|segment| OpenSegment::open(&version, segment, earlier))
+            .collect();
         OpenVersion { version, files, memtable }
     }
 
@@ -156,10 +179,18 @@ impl OpenVersion {
         let mut chains = self.files.tables.get(&table).into_iter().flatten().peekable();
         let mut runs = Vec::new();
         for open in self.memtable.iter().rev() {
-            while let Some(chain) = chains.next_if(|chain| chain.newer_files < open.segment.newer_files) {
+            while let Some(chain) =
+                chains.next_if(|chain| chain.newer_files < open.segment.newer_files)
+            {
                 runs.push(TableRun::Files(&chain.parts));
             }
-            runs.extend(open.tables.get(&table).into_iter().flat_map(|runs| runs.iter().rev()).map(|run| TableRun::Memtable(run)));
+            runs.extend(
+                open.tables
+                    .get(&table)
+                    .into_iter()
+                    .flat_map(|runs| runs.iter().rev())
+                    .map(|run| TableRun::Memtable(run)),
+            );
         }
         runs.extend(chains.map(|chain| TableRun::Files(&chain.parts)));
         runs
@@ -172,7 +203,9 @@ impl OpenVersion {
 
     /// The file from this version, with what is cached of it, or else a newly opened one.
     pub(crate) fn open_file(&self, info: &Arc<eddyline_protocol::SstInfo>) -> Arc<SstFile> {
-        self.file(&info.object).cloned().unwrap_or_else(|| Arc::new(SstFile::new(info.clone(), self.files.context.clone())))
+        self.file(&info.object)
+            .cloned()
+            .unwrap_or_else(|| Arc::new(SstFile::new(info.clone(), self.files.context.clone())))
     }
 
     pub(crate) fn file(&self, object: &str) -> Option<&Arc<SstFile>> {

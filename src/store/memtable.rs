@@ -7,7 +7,9 @@ use crate::block::{BlockEpochs, SortedBlock};
 use crate::buffer::SealedTable;
 use crate::merge::{BlockMerger, MergeOptions, MergeStep};
 use crate::source::project_block;
-use crate::sst::encode::{BlockEncoder, EncodedBlock, check_schema, decode, decode_schema, encode_schema};
+use crate::sst::encode::{
+    BlockEncoder, EncodedBlock, check_schema, decode, decode_schema, encode_schema,
+};
 use crate::sst::format::{SectionIndex, SstByteReader, put_u32};
 use crate::sst::write::join;
 use arrow::datatypes::SchemaRef;
@@ -45,20 +47,38 @@ impl EncodedSchemas {
 }
 
 /// Encodes the tables of a checkpoint.
-pub(crate) async fn encode_all(tables: Vec<SealedTable>, epoch: Epoch, schemas: Arc<EncodedSchemas>) -> Result<Vec<Arc<LoggedBlock>>> {
-    let rows: usize = tables.iter().flat_map(|sealed| &sealed.blocks).map(|block| block.len()).sum();
-    let work = async move { tables.into_iter().map(|sealed| encode(sealed.table, epoch, sealed.blocks, &schemas)).collect() };
+pub(crate) async fn encode_all(
+    tables: Vec<SealedTable>,
+    epoch: Epoch,
+    schemas: Arc<EncodedSchemas>,
+) -> Result<Vec<Arc<LoggedBlock>>> {
+    let rows: usize =
+        tables.iter().flat_map(|sealed| &sealed.blocks).map(|block| block.len()).sum();
+    let work = async move {
+        tables
+            .into_iter()
+            .map(|sealed| encode(sealed.table, epoch, sealed.blocks, &schemas))
+            .collect()
+    };
     if rows <= MAX_INLINE_ROWS {
         return work.await;
     }
-    eddyline_env::spawn::computing(work)
-        .await
-        .unwrap_or_else(|error| Err(Error::internal(format!("the encoder of a checkpoint ended: {error}"))))
+    eddyline_env::spawn::computing(work).await.unwrap_or_else(|error| {
+        Err(Error::internal(format!("the encoder of a checkpoint ended: {error}")))
+    })
 }
 
 /// Encodes a table's buffered blocks as the rows of one checkpoint: the index of a section with one block, then that block.
-pub(crate) fn encode(table: TableId, epoch: Epoch, blocks: Vec<Arc<SortedBlock>>, schemas: &EncodedSchemas) -> Result<Arc<LoggedBlock>> {
-    let block = SortedBlock { epochs: BlockEpochs::Same(epoch), ..Arc::unwrap_or_clone(merge(blocks, false)?) };
+pub(crate) fn encode(
+    table: TableId,
+    epoch: Epoch,
+    blocks: Vec<Arc<SortedBlock>>,
+    schemas: &EncodedSchemas,
+) -> Result<Arc<LoggedBlock>> {
+    let block = SortedBlock {
+        epochs: BlockEpochs::Same(epoch),
+        ..Arc::unwrap_or_clone(merge(blocks, false)?)
+    };
     let mut body = Vec::new();
     let index = SectionIndex {
         schema: schemas.get(table, block.rows.schema_ref())?,
@@ -87,7 +107,13 @@ impl LoggedBlockDecoder {
             Some((encoded, schema)) if *encoded == index.schema => schema,
             _ => &self.0.insert((index.schema.clone(), decode_schema(&index.schema)?)).1,
         };
-        decode(&index, 0, schema, None, &EncodedBlock { bytes: Bytes::copy_from_slice(reader.bytes), wide: None })
+        decode(
+            &index,
+            0,
+            schema,
+            None,
+            &EncodedBlock { bytes: Bytes::copy_from_slice(reader.bytes), wide: None },
+        )
     }
 }
 
@@ -96,7 +122,9 @@ impl LoggedBlockDecoder {
 /// Without history, each key keeps its newest row under the *oldest* epoch. The newest one could collide with the same key in a file
 /// that another node wrote for that epoch.
 fn merge(mut blocks: Vec<Arc<SortedBlock>>, keeps_history: bool) -> Result<Arc<SortedBlock>> {
-    let [oldest, .., newest] = blocks.as_slice() else { return blocks.pop().ok_or_else(|| Error::internal("a merge has no input")) };
+    let [oldest, .., newest] = blocks.as_slice() else {
+        return blocks.pop().ok_or_else(|| Error::internal("a merge has no input"));
+    };
     let schema = newest.rows.schema();
     let options = MergeOptions {
         visible: Epoch::MAX,
@@ -109,12 +137,18 @@ fn merge(mut blocks: Vec<Arc<SortedBlock>>, keeps_history: bool) -> Result<Arc<S
         epoch: oldest.epoch_range().0,
         history: keeps_history.then_some(Epoch::ZERO),
     };
-    let mut inputs = blocks.into_iter().map(|block| widened(block, &schema).map(Some)).collect::<Result<Vec<_>>>()?;
+    let mut inputs = blocks
+        .into_iter()
+        .map(|block| widened(block, &schema).map(Some))
+        .collect::<Result<Vec<_>>>()?;
     let mut merger = BlockMerger::new(inputs.len(), options);
     let mut output = Vec::new();
     loop {
         match merger.step()? {
-            MergeStep::Need => merger.take_needed().into_iter().for_each(|input| merger.feed(input, inputs[input].take())),
+            MergeStep::Need => merger
+                .take_needed()
+                .into_iter()
+                .for_each(|input| merger.feed(input, inputs[input].take())),
             MergeStep::Out(block) => output.push(block),
             MergeStep::Done if output.len() == 1 => return Ok(Arc::new(output.remove(0))),
             MergeStep::Done => return join(&output).map(Arc::new),
@@ -150,14 +184,23 @@ enum RunContent {
 }
 
 impl RunContent {
-    fn collect(&self, decoder: &mut LoggedBlockDecoder, blocks: &mut Vec<Arc<SortedBlock>>) -> Result<()> {
+    fn collect(
+        &self,
+        decoder: &mut LoggedBlockDecoder,
+        blocks: &mut Vec<Arc<SortedBlock>>,
+    ) -> Result<()> {
         match self {
             RunContent::Merged(block) => blocks.push(block.clone()),
-            RunContent::Unmerged(runs) => runs.iter().try_for_each(|run| run.content.lock().collect(decoder, blocks))?,
+            RunContent::Unmerged(runs) => {
+                runs.iter().try_for_each(|run| run.content.lock().collect(decoder, blocks))?
+            }
             RunContent::Logged(logged) => {
                 for LoggedBlock { table, epoch, bytes, .. } in logged.iter().map(AsRef::as_ref) {
-                    let damaged =
-                        |reason| Error::corruption(format!("the logged rows of table {table} at epoch {epoch} are damaged: {reason}"));
+                    let damaged = |reason| {
+                        Error::corruption(format!(
+                            "the logged rows of table {table} at epoch {epoch} are damaged: {reason}"
+                        ))
+                    };
                     blocks.push(Arc::new(decoder.decode(bytes).map_err(damaged)?));
                 }
             }
@@ -169,8 +212,14 @@ impl RunContent {
 impl MemtableRun {
     /// The run over some consecutive runs, oldest first.
     pub(crate) fn over(runs: Vec<Arc<MemtableRun>>) -> Arc<Self> {
-        let MemtableRun { height, newest, keeps_history, .. } = **runs.last().expect("a table in the memtable has a run");
-        Arc::new(MemtableRun { height: height + 1, newest, keeps_history, content: Mutex::new(RunContent::Unmerged(runs)) })
+        let MemtableRun { height, newest, keeps_history, .. } =
+            **runs.last().expect("a table in the memtable has a run");
+        Arc::new(MemtableRun {
+            height: height + 1,
+            newest,
+            keeps_history,
+            content: Mutex::new(RunContent::Unmerged(runs)),
+        })
     }
 
     /// All its rows.
@@ -196,18 +245,33 @@ pub(crate) struct OpenSegment {
 
 impl OpenSegment {
     /// Indexes the blocks that the segments of an earlier version lack.
-    pub(crate) fn open(version: &StoreVersion, segment: MemtableSegment, earlier: &[OpenSegment]) -> Self {
+    pub(crate) fn open(
+        version: &StoreVersion,
+        segment: MemtableSegment,
+        earlier: &[OpenSegment],
+    ) -> Self {
         let known = earlier.iter().find(|open| open.segment.blocks.start == segment.blocks.start);
         let mut tables = known.map(|open| open.tables.clone()).unwrap_or_default();
         let mut checkpoints: BTreeMap<(TableId, Epoch), Vec<Arc<LoggedBlock>>> = BTreeMap::new();
-        for block in version.memtable.range(known.map_or(segment.blocks.start, |open| open.segment.blocks.end)..segment.blocks.end) {
+        for block in version.memtable.range(
+            known.map_or(segment.blocks.start, |open| open.segment.blocks.end)..segment.blocks.end,
+        ) {
             checkpoints.entry((block.table, block.epoch)).or_default().push(block.clone());
         }
         for ((table, newest), blocks) in checkpoints {
             let mut runs = tables.get(&table).map(|runs| runs.to_vec()).unwrap_or_default();
             let keeps_history = version.history.contains_key(&table);
-            runs.push(Arc::new(MemtableRun { height: 0, newest, keeps_history, content: Mutex::new(RunContent::Logged(blocks)) }));
-            while let Some(first) = runs.len().checked_sub(FAN_IN).filter(|first| runs[*first].height == runs[runs.len() - 1].height) {
+            runs.push(Arc::new(MemtableRun {
+                height: 0,
+                newest,
+                keeps_history,
+                content: Mutex::new(RunContent::Logged(blocks)),
+            }));
+            while let Some(first) = runs
+                .len()
+                .checked_sub(FAN_IN)
+                .filter(|first| runs[*first].height == runs[runs.len() - 1].height)
+            {
                 let merged = MemtableRun::over(runs.split_off(first));
                 runs.push(merged);
             }

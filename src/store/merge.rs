@@ -116,7 +116,16 @@ impl BlockMerger {
         for node in (1..leaves).rev() {
             tree[node] = tree[node * 2];
         }
-        let empty = || MergeCursor { block: None, slot: None, start: 0, end: 0, row: 0, group: 0, prefix: 0, epoch: Epoch::ZERO };
+        let empty = || MergeCursor {
+            block: None,
+            slot: None,
+            start: 0,
+            end: 0,
+            row: 0,
+            group: 0,
+            prefix: 0,
+            epoch: Epoch::ZERO,
+        };
         BlockMerger {
             options,
             inputs: (0..inputs).map(|_| empty()).collect(),
@@ -179,8 +188,13 @@ impl BlockMerger {
             if is_full {
                 return self.flush();
             }
-            self.streak = if self.streak.0 == winner { (winner, self.streak.1 + 1) } else { (winner, 0) };
-            let rows = if self.streak.1 >= STREAK || self.inputs.len() == 1 { self.stretch(winner) } else { 1 };
+            self.streak =
+                if self.streak.0 == winner { (winner, self.streak.1 + 1) } else { (winner, 0) };
+            let rows = if self.streak.1 >= STREAK || self.inputs.len() == 1 {
+                self.stretch(winner)
+            } else {
+                1
+            };
             if rows >= self.options.batch_rows && self.pending > 0 {
                 return self.flush();
             }
@@ -201,7 +215,11 @@ impl BlockMerger {
         let found = match &block.epochs {
             BlockEpochs::Same(epoch) if *epoch > visible => None,
             BlockEpochs::Same(_) if slot.start == slot.end => None,
-            BlockEpochs::Same(_) => Some(if self.options.reverse { (slot.end - 1, slot.end - 1) } else { (slot.start, slot.start) }),
+            BlockEpochs::Same(_) => Some(if self.options.reverse {
+                (slot.end - 1, slot.end - 1)
+            } else {
+                (slot.start, slot.start)
+            }),
             BlockEpochs::Each(epochs) if !self.options.reverse => {
                 let row = (slot.start..slot.end).find(|row| epochs[*row] <= visible.0);
                 slot.start = row.unwrap_or(slot.end);
@@ -212,7 +230,11 @@ impl BlockMerger {
                     break None;
                 }
                 let last = slot.end - 1;
-                let first = (slot.start..last).rev().take_while(|row| block.key(*row) == block.key(last)).last().unwrap_or(last);
+                let first = (slot.start..last)
+                    .rev()
+                    .take_while(|row| block.key(*row) == block.key(last))
+                    .last()
+                    .unwrap_or(last);
                 match (first..=last).find(|row| epochs[*row] <= visible.0) {
                     Some(row) => break Some((row, first)),
                     None => slot.end = first,
@@ -235,7 +257,11 @@ impl BlockMerger {
 
     /// Whether input `a` sorts before input `b`.
     fn before(&self, a: u32, b: u32) -> bool {
-        let side = |i: u32| self.inputs.get(i as usize).and_then(|input| input.block.as_deref().map(|block| (input, block)));
+        let side = |i: u32| {
+            self.inputs
+                .get(i as usize)
+                .and_then(|input| input.block.as_deref().map(|block| (input, block)))
+        };
         let ((x, left), (y, right)) = match (side(a), side(b)) {
             (Some(x), Some(y)) => (x, y),
             (x, _) => return x.is_some(),
@@ -273,7 +299,8 @@ impl BlockMerger {
     fn stretch(&self, winner: usize) -> usize {
         let slot = &self.inputs[winner];
         let Some(block) = slot.block.as_deref() else { return 1 };
-        let plain = matches!(block.epochs, BlockEpochs::Same(_)) && (block.tombstones.is_none() || self.options.keep_tombstones);
+        let plain = matches!(block.epochs, BlockEpochs::Same(_))
+            && (block.tombstones.is_none() || self.options.keep_tombstones);
         if !plain {
             return 1;
         }
@@ -283,7 +310,11 @@ impl BlockMerger {
         let Some(rival_key) = rival.block.as_deref().map(|b| b.key(rival.row)) else { return left };
         // The n-th row from here (0: the competing one).
         let wins = |n: usize| {
-            let key = if self.options.reverse { block.key(slot.end - 1 - n) } else { block.key(slot.start + n) };
+            let key = if self.options.reverse {
+                block.key(slot.end - 1 - n)
+            } else {
+                block.key(slot.start + n)
+            };
             if self.options.reverse { key > rival_key } else { key < rival_key }
         };
         // The competing row goes out even when its key is the rival's too (an older version of it waits there).
@@ -336,10 +367,18 @@ impl BlockMerger {
         if rows > 1 || self.options.keep_tombstones || is_past || !block.is_tombstone(slot.row) {
             self.pending += rows;
             match self.stretches.last_mut() {
-                Some(last) if !self.options.reverse && last.slot == held && (last.start + last.len) as usize == start => {
+                Some(last)
+                    if !self.options.reverse
+                        && last.slot == held
+                        && (last.start + last.len) as usize == start =>
+                {
                     last.len += rows as u32
                 }
-                _ => self.stretches.push(RowSpan { slot: held, start: start as u32, len: rows as u32 }),
+                _ => self.stretches.push(RowSpan {
+                    slot: held,
+                    start: start as u32,
+                    len: rows as u32,
+                }),
             }
         }
         self.last.place = Some((held, end_row as u32));
@@ -385,7 +424,8 @@ impl BlockMerger {
         let slot = |s: &RowSpan| &self.held[s.slot as usize];
         let forward = !self.options.reverse || self.stretches.iter().all(|s| s.len == 1);
         let keeps_tombstones = self.options.keep_tombstones || self.options.history.is_some();
-        let any_tombstone = keeps_tombstones && self.stretches.iter().any(|s| slot(s).tombstones.is_some());
+        let any_tombstone =
+            keeps_tombstones && self.stretches.iter().any(|s| slot(s).tombstones.is_some());
         let epochs = self.epochs();
         if self.stretches.len() == 1 && forward {
             let mut block = slot(first).slice(first.start as usize, first.len as usize);
@@ -405,29 +445,47 @@ impl BlockMerger {
             Ok(match &gatherer {
                 GatherStrategy::Rows(indices) => interleave(&arrays, indices)?,
                 GatherStrategy::Slices => {
-                    let slices: Vec<ArrayRef> =
-                        self.stretches.iter().map(|s| arrays[s.slot as usize].slice(s.start as usize, s.len as usize)).collect();
+                    let slices: Vec<ArrayRef> = self
+                        .stretches
+                        .iter()
+                        .map(|s| arrays[s.slot as usize].slice(s.start as usize, s.len as usize))
+                        .collect();
                     concat(&slices.iter().map(|a| a.as_ref()).collect::<Vec<_>>())?
                 }
             })
         };
-        let keys = if self.options.keys { column(&|b| &b.keys)?.as_binary::<i32>().clone() } else { no_keys(self.pending) };
+        let keys = if self.options.keys {
+            column(&|b| &b.keys)?.as_binary::<i32>().clone()
+        } else {
+            no_keys(self.pending)
+        };
         let schema = self.held[0].rows.schema();
-        let columns = (0..schema.fields().len()).map(|c| column(&|b| b.rows.column(c).as_ref())).collect::<Result<_>>()?;
+        let columns = (0..schema.fields().len())
+            .map(|c| column(&|b| b.rows.column(c).as_ref()))
+            .collect::<Result<_>>()?;
         let rows = block::batch(schema, columns, self.pending)?;
-        let tombstones = any_tombstone.then(|| self.indices().into_iter().map(|(held, row)| self.held[held].is_tombstone(row)).collect());
+        let tombstones = any_tombstone.then(|| {
+            self.indices()
+                .into_iter()
+                .map(|(held, row)| self.held[held].is_tombstone(row))
+                .collect()
+        });
         Ok(Some(SortedBlock { keys, epochs, tombstones, rows }))
     }
 
     /// The epochs of the pending rows. Those at or before the horizon are indistinguishable to readers, so they share one.
     fn epochs(&self) -> BlockEpochs {
-        let Some(horizon) = self.options.history else { return BlockEpochs::Same(self.options.epoch) };
+        let Some(horizon) = self.options.history else {
+            return BlockEpochs::Same(self.options.epoch);
+        };
         let oldest = self.options.epoch.min(horizon);
         let of = |epoch: Epoch| if epoch > horizon { epoch.0 } else { oldest.0 };
         let mut epochs = Vec::with_capacity(self.pending);
         for s in &self.stretches {
             let block = &self.held[s.slot as usize];
-            epochs.extend((s.start as usize..(s.start + s.len) as usize).map(|row| of(block.epoch(row))));
+            epochs.extend(
+                (s.start as usize..(s.start + s.len) as usize).map(|row| of(block.epoch(row))),
+            );
         }
         match epochs.first() {
             Some(first) if epochs.iter().all(|e| e == first) => BlockEpochs::Same(Epoch(*first)),
@@ -459,5 +517,9 @@ enum GatherStrategy {
 
 /// Placeholder keys for output that needs none.
 fn no_keys(rows: usize) -> BinaryArray {
-    BinaryArray::new(arrow::buffer::OffsetBuffer::new_zeroed(rows), arrow::buffer::Buffer::from([0u8; 0]), None)
+    BinaryArray::new(
+        arrow::buffer::OffsetBuffer::new_zeroed(rows),
+        arrow::buffer::Buffer::from([0u8; 0]),
+        None,
+    )
 }

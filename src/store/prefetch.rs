@@ -80,13 +80,21 @@ impl RunPrefetcher {
     /// Starts prefetching sorted, disjoint files.
     pub(crate) fn start(plan: &Arc<PrefetchPlan>, files: Vec<Arc<SstFile>>) -> Arc<Self> {
         let (sender, receiver) = mpsc::channel(WINDOW_BATCHES);
-        let planner = AbortOnDropHandle::new(spawn::task("prefetch-plan", plan.clone().run(files.clone(), sender)));
-        Arc::new(RunPrefetcher { files, batches: (receiver, VecDeque::new()).into(), _planner: planner })
+        let planner = AbortOnDropHandle::new(spawn::task(
+            "prefetch-plan",
+            plan.clone().run(files.clone(), sender),
+        ));
+        Arc::new(RunPrefetcher {
+            files,
+            batches: (receiver, VecDeque::new()).into(),
+            _planner: planner,
+        })
     }
 
     /// Whether these are its last files.
     pub(crate) fn ends_with(&self, files: &[Arc<SstFile>]) -> bool {
-        files.len() <= self.files.len() && files.iter().rev().zip(self.files.iter().rev()).all(|(a, b)| Arc::ptr_eq(a, b))
+        files.len() <= self.files.len()
+            && files.iter().rev().zip(self.files.iter().rev()).all(|(a, b)| Arc::ptr_eq(a, b))
     }
 
     pub(crate) fn position(&self, file: &Arc<SstFile>) -> Option<usize> {
@@ -96,23 +104,35 @@ impl RunPrefetcher {
     /// Waits for a block of the file at a position, and gives up the earlier ones. `None`: it was not prefetched.
     pub(crate) async fn block(&self, file: usize, number: usize) -> Option<EncodedBlock> {
         let (ahead, held) = &mut *self.batches.lock().await;
-        while held.back().is_none_or(|last| (last.file, last.numbers.last()) < (file, Some(&number))) {
+        while held
+            .back()
+            .is_none_or(|last| (last.file, last.numbers.last()) < (file, Some(&number)))
+        {
             held.push_back(ahead.recv().await?);
             if held.len() > HELD_BATCHES {
                 held.pop_front();
             }
         }
         let mut of_file = held.iter_mut().filter(|batch| batch.file == file);
-        let (at, blocks) = of_file.find_map(|batch| Some((batch.numbers.binary_search(&number).ok()?, &mut batch.blocks)))?;
+        let (at, blocks) = of_file.find_map(|batch| {
+            Some((batch.numbers.binary_search(&number).ok()?, &mut batch.blocks))
+        })?;
         (&mut *blocks).await;
         Pin::new(blocks).output_mut()?.as_ref()?.get(at).cloned()
     }
 }
 
 impl PrefetchPlan {
-    fn uncached_blocks(&self, file: &SstFile, section: &SstSection, (low, high): &KeyRange) -> Vec<usize> {
+    fn uncached_blocks(
+        &self,
+        file: &SstFile,
+        section: &SstSection,
+        (low, high): &KeyRange,
+    ) -> Vec<usize> {
         let mut left = section.blocks_in(low, high);
-        let (MIN_SCAN_BLOCKS.., Some(conditions), Some(columns)) = (left.len(), &self.row_groups, &self.columns) else {
+        let (MIN_SCAN_BLOCKS.., Some(conditions), Some(columns)) =
+            (left.len(), &self.row_groups, &self.columns)
+        else {
             return left.filter(|number| !file.is_block_cached(section, *number)).collect();
         };
         let mut numbers = Vec::new();
@@ -126,12 +146,18 @@ impl PrefetchPlan {
         numbers
     }
 
-    async fn run(self: Arc<Self>, files: Vec<Arc<SstFile>>, batches: mpsc::Sender<BlockBatch>) -> Option<()> {
+    async fn run(
+        self: Arc<Self>,
+        files: Vec<Arc<SstFile>>,
+        batches: mpsc::Sender<BlockBatch>,
+    ) -> Option<()> {
         let table = self.table;
         let mut rows = 0;
         // Spawned, because the scan waits for the same sections while this task is blocked on the window.
         let open = move |file: Arc<SstFile>| {
-            AbortOnDropHandle::new(spawn::task("prefetch-open", async move { Some((file.section(table).await.ok()??, file)) }))
+            AbortOnDropHandle::new(spawn::task("prefetch-open", async move {
+                Some((file.section(table).await.ok()??, file))
+            }))
         };
         // A single range reads its files from end to end, so there is time to open the next ones.
         let ahead = if self.ranges.len() == 1 { CONCURRENT_OPENS / 8 } else { CONCURRENT_OPENS };
@@ -140,7 +166,11 @@ impl PrefetchPlan {
             && let Some((position, opened)) = opened.next().await
         {
             let (section, file) = opened.ok()??;
-            let mut numbers: Vec<usize> = self.ranges.iter().flat_map(|range| self.uncached_blocks(&file, &section, range)).collect();
+            let mut numbers: Vec<usize> = self
+                .ranges
+                .iter()
+                .flat_map(|range| self.uncached_blocks(&file, &section, range))
+                .collect();
             numbers.dedup();
             let is_within_limit = |number: &&usize| {
                 let block_rows = section.index.blocks[**number].rows as usize;
@@ -150,16 +180,27 @@ impl PrefetchPlan {
             };
             numbers.truncate(numbers.iter().take_while(is_within_limit).count());
             // The block cache takes only whole blocks.
-            let with_wide = section.has_wide(self.columns.as_deref()) || numbers.len() <= crate::source::KEEP_BLOCKS;
+            let with_wide = section.has_wide(self.columns.as_deref())
+                || numbers.len() <= crate::source::KEEP_BLOCKS;
             // Two scans fit into the budget.
-            let limit = (file.context.prefetch.total_bytes / (2 * WINDOW_BATCHES * self.runs)).clamp(MIN_BATCH_BYTES, MAX_BATCH_BYTES);
+            let limit = (file.context.prefetch.total_bytes / (2 * WINDOW_BATCHES * self.runs))
+                .clamp(MIN_BATCH_BYTES, MAX_BATCH_BYTES);
             let mut first = 0;
             let mut bytes = 0;
             for at in 0..numbers.len() {
                 bytes += section.block_bytes(numbers[at], with_wide);
-                if numbers.get(at + 1).is_none_or(|next| bytes + section.block_bytes(*next, with_wide) > limit) {
+                if numbers
+                    .get(at + 1)
+                    .is_none_or(|next| bytes + section.block_bytes(*next, with_wide) > limit)
+                {
                     let slot = batches.reserve().await.ok()?;
-                    slot.send(BlockBatch::start(position, file.clone(), section.clone(), numbers[first..=at].into(), with_wide));
+                    slot.send(BlockBatch::start(
+                        position,
+                        file.clone(),
+                        section.clone(),
+                        numbers[first..=at].into(),
+                        with_wide,
+                    ));
                     (first, bytes) = (at + 1, 0);
                 }
             }
@@ -170,13 +211,28 @@ impl PrefetchPlan {
 
 impl BlockBatch {
     /// Without free memory, the batch is fetched only when the scan reaches it.
-    fn start(position: usize, file: Arc<SstFile>, section: Arc<SstSection>, numbers: Arc<[usize]>, with_wide: bool) -> Self {
-        let bytes: usize = numbers.iter().map(|number| section.block_bytes(*number, with_wide)).sum();
-        let memory = file.context.prefetch.free_bytes.clone().try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX)).ok();
+    fn start(
+        position: usize,
+        file: Arc<SstFile>,
+        section: Arc<SstSection>,
+        numbers: Arc<[usize]>,
+        with_wide: bool,
+    ) -> Self {
+        let bytes: usize =
+            numbers.iter().map(|number| section.block_bytes(*number, with_wide)).sum();
+        let memory = file
+            .context
+            .prefetch
+            .free_bytes
+            .clone()
+            .try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX))
+            .ok();
         let wanted = numbers.clone();
         let mut fetch = async move { file.fetch(&section, &wanted, with_wide).await.ok() }.boxed();
         if memory.is_some() {
-            fetch = AbortOnDropHandle::new(spawn::task("prefetch", fetch)).map(|fetched| fetched.ok()?).boxed();
+            fetch = AbortOnDropHandle::new(spawn::task("prefetch", fetch))
+                .map(|fetched| fetched.ok()?)
+                .boxed();
         }
         BlockBatch { file: position, numbers, blocks: maybe_done(fetch), _memory: memory }
     }

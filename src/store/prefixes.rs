@@ -55,7 +55,8 @@ pub(crate) async fn prefixes(
     max_blocks: usize,
 ) -> Result<Option<RecordBatch>> {
     let stored = snapshot.check(table, epoch)?;
-    let mut found = PrefixMatches { prefixes, epoch, max_rows: usize::MAX, blocks: vec![], rows: vec![] };
+    let mut found =
+        PrefixMatches { prefixes, epoch, max_rows: usize::MAX, blocks: vec![], rows: vec![] };
     let rows = locate(snapshot, table, &stored, &mut found, max_blocks).await?;
     rows.map(|rows| gather(&found.blocks, &rows, &stored, None)).transpose()
 }
@@ -75,15 +76,23 @@ pub(crate) async fn each_prefix(
     distinct.dedup();
     let prefixes = &BinaryArray::from_iter_values(distinct);
     let mut found = PrefixMatches { prefixes, epoch, max_rows, blocks: vec![], rows: vec![] };
-    let Some(rows) = locate(snapshot, table, &stored, &mut found, MAX_EXTRA_BLOCKS).await? else { return Ok(None) };
+    let Some(rows) = locate(snapshot, table, &stored, &mut found, MAX_EXTRA_BLOCKS).await? else {
+        return Ok(None);
+    };
     let key = |(block, row): &(usize, usize)| found.blocks[*block].key(*row);
     let of_prefix = |(owner, prefix): (usize, &&[u8])| {
         let later = &rows[rows.partition_point(|row| key(row) < *prefix)..];
-        later[..later.partition_point(|row| key(row).starts_with(prefix))].iter().map(move |row| (owner, *row))
+        later[..later.partition_point(|row| key(row).starts_with(prefix))]
+            .iter()
+            .map(move |row| (owner, *row))
     };
-    let (owners, picked): (Vec<_>, Vec<_>) = given.iter().enumerate().flat_map(of_prefix).take(max_rows + 1).unzip();
+    let (owners, picked): (Vec<_>, Vec<_>) =
+        given.iter().enumerate().flat_map(of_prefix).take(max_rows + 1).unzip();
     let copies = picked.len().saturating_sub(rows.len());
-    if picked.len() > max_rows || copies > 0 && found.blocks.iter().any(|block| block.memory_bytes() * copies > MAX_REPEATED_BYTES) {
+    if picked.len() > max_rows
+        || copies > 0
+            && found.blocks.iter().any(|block| block.memory_bytes() * copies > MAX_REPEATED_BYTES)
+    {
         return Ok(None);
     }
     Ok(Some((owners, gather(&found.blocks, &picked, &stored, Some(columns))?.into_parts().1)))
@@ -104,20 +113,29 @@ async fn locate(
     let runs = snapshot.runs(table, epoch);
     let mut planned = Vec::new();
     for (at, run) in runs.iter().enumerate() {
-        planned.extend(run.parts().iter().filter(|part| !found.within(part).is_empty()).map(|part| found.plan(at, part, stored)));
+        planned.extend(
+            run.parts()
+                .iter()
+                .filter(|part| !found.within(part).is_empty())
+                .map(|part| found.plan(at, part, stored)),
+        );
     }
     let probes: Vec<FileProbe<'_>> = try_join_all(planned).await?.into_iter().flatten().collect();
     if probes.iter().map(|probe| probe.extra_blocks).sum::<usize>() > max_blocks {
         return Ok(None);
     }
-    let loads: Vec<_> = probes.iter().map(|probe| load(probe.file, &probe.section, &probe.numbers)).collect();
+    let loads: Vec<_> =
+        probes.iter().map(|probe| load(probe.file, &probe.section, &probe.numbers)).collect();
     let mut loaded = try_join_all(loads).await?.into_iter().zip(probes).peekable();
     for (at, run) in runs.iter().enumerate() {
         if let TableRun::Memtable(run) = run {
             found.search(&run.block()?, 0..prefixes.len());
         }
         while let Some((blocks, probe)) = loaded.next_if(|(_, probe)| probe.run == at) {
-            blocks.iter().zip(probe.prefixes).for_each(|(block, prefixes)| found.search(block, prefixes));
+            blocks
+                .iter()
+                .zip(probe.prefixes)
+                .for_each(|(block, prefixes)| found.search(block, prefixes));
         }
     }
     Ok((found.rows.len() <= found.max_rows).then(|| found.newest()))
@@ -131,7 +149,10 @@ impl PrefixMatches<'_> {
         for prefix in prefixes {
             let prefix = self.prefixes.value(prefix);
             row = block.gallop(if row == 0 { block.near(prefix) } else { row }, prefix);
-            while row < block.len() && block.key(row).starts_with(prefix) && self.rows.len() <= self.max_rows {
+            while row < block.len()
+                && block.key(row).starts_with(prefix)
+                && self.rows.len() <= self.max_rows
+            {
                 if block.epoch(row) <= self.epoch {
                     self.rows.push((number, row));
                 }
@@ -149,26 +170,43 @@ impl PrefixMatches<'_> {
     /// The prefixes within the key range of a file.
     fn within(&self, part: &FilePart) -> Range<usize> {
         let (first_key, last_key) = (&*part.table().first_key, &*part.table().last_key);
-        self.first_that(|prefix| prefix >= first_key || first_key.starts_with(prefix))..self.first_that(|prefix| prefix > last_key)
+        self.first_that(|prefix| prefix >= first_key || first_key.starts_with(prefix))
+            ..self.first_that(|prefix| prefix > last_key)
     }
 
-    async fn plan<'v>(&self, run: usize, part: &'v FilePart, stored: &SchemaRef) -> Result<Option<FileProbe<'v>>> {
-        let (table, Range { start: from, end: to }, mut extra_blocks) = (part.table().table, self.within(part), 0);
+    async fn plan<'v>(
+        &self,
+        run: usize,
+        part: &'v FilePart,
+        stored: &SchemaRef,
+    ) -> Result<Option<FileProbe<'v>>> {
+        let (table, Range { start: from, end: to }, mut extra_blocks) =
+            (part.table().table, self.within(part), 0);
         let Some(section) = part.file.section(table).await? else { return Ok(None) };
         check_schema(table, &part.file, &section, stored)?;
         let first_keys = &section.index.first_keys;
         let mut wanted: Vec<(usize, Range<usize>)> = vec![];
         let mut places: Vec<u32> = (from as u32..to as u32).collect();
         let prefix_at = |place: u32| self.prefixes.value(place as usize);
-        if let Some((bytes, filter)) = section.prefix.as_ref().filter(|(bytes, _)| places.iter().all(|at| prefix_at(*at).len() >= *bytes)) {
-            let hashes: Vec<u64> = places.iter().map(|at| filter::hash(filter::prefix(prefix_at(*at), *bytes))).collect();
+        if let Some((bytes, filter)) = section
+            .prefix
+            .as_ref()
+            .filter(|(bytes, _)| places.iter().all(|at| prefix_at(*at).len() >= *bytes))
+        {
+            let hashes: Vec<u64> = places
+                .iter()
+                .map(|at| filter::hash(filter::prefix(prefix_at(*at), *bytes)))
+                .collect();
             places = filter.passing(places, |at| hashes[at as usize - from]);
         }
         for place in places.into_iter().map(|place| place as usize) {
             let prefix = self.prefixes.value(place);
             let first = section.first_block_from(prefix);
             let mut number = first;
-            while first_keys.get(number).is_some_and(|first| **first <= *prefix || first.starts_with(prefix)) {
+            while first_keys
+                .get(number)
+                .is_some_and(|first| **first <= *prefix || first.starts_with(prefix))
+            {
                 match wanted.last_mut() {
                     Some((last, places)) if *last == number => places.end = place + 1,
                     _ => wanted.push((number, place..place + 1)),

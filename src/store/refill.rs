@@ -36,19 +36,27 @@ impl Store {
     /// Caches what these files hold of recently read tables. They need not be committed yet. A failure only leaves misses.
     pub async fn refill(&self, files: &[Arc<SstInfo>]) {
         let levels = self.inner.levels();
-        let mut hot_bytes: BTreeMap<TableId, u64> = self.inner.context.recent_reads.tables().into_iter().map(|table| (table, 0)).collect();
+        let mut hot_bytes: BTreeMap<TableId, u64> =
+            self.inner.context.recent_reads.tables().into_iter().map(|table| (table, 0)).collect();
         for file in levels.version.files() {
             for part in &file.tables {
                 hot_bytes.entry(part.table).and_modify(|bytes| *bytes += file.size_of(part).bytes);
             }
         }
         // A table that does not fit would evict the pages that are really read.
-        let limit = self.inner.objects.disk_cache_stats().map_or(0, |cache| cache.capacity_bytes / 2);
-        let is_wanted =
-            &|file: &SstInfo, table| hot_bytes.get(&table).is_some_and(|bytes| *bytes < limit || file.size_bytes <= CACHED_WHOLE_READ);
-        let wanted = files.iter().filter(|file| file.tables.iter().any(|part| is_wanted(file, part.table)));
-        let wanted: Vec<_> =
-            wanted.filter(|file| limit > 0 || levels.file(&file.object).is_some()).map(|file| levels.open_file(file)).collect();
+        let limit =
+            self.inner.objects.disk_cache_stats().map_or(0, |cache| cache.capacity_bytes / 2);
+        let is_wanted = &|file: &SstInfo, table| {
+            hot_bytes
+                .get(&table)
+                .is_some_and(|bytes| *bytes < limit || file.size_bytes <= CACHED_WHOLE_READ)
+        };
+        let wanted =
+            files.iter().filter(|file| file.tables.iter().any(|part| is_wanted(file, part.table)));
+        let wanted: Vec<_> = wanted
+            .filter(|file| limit > 0 || levels.file(&file.object).is_some())
+            .map(|file| levels.open_file(file))
+            .collect();
         // A stalled download must not pin files.
         drop(levels);
         let download = |file: Arc<SstFile>| async move {
@@ -68,10 +76,20 @@ impl Store {
             clock::timeout(EVICTION_INTERVAL, changes.changed()).await;
             let version = self.inner.levels().version.clone();
             let live = self.inner.live_files();
-            self.inner.objects.retain_cached(|name| version.fence.admits(name) || live.iter().any(|files| files.contains(name))).await;
+            self.inner
+                .objects
+                .retain_cached(|name| {
+                    version.fence.admits(name) || live.iter().any(|files| files.contains(name))
+                })
+                .await;
             drop(live);
-            let old: std::collections::BTreeSet<&str> = known.iter().flatten().map(|file| file.object.as_str()).collect();
-            let added: Vec<_> = version.files().filter(|file| !old.contains(file.object.as_str())).cloned().collect();
+            let old: std::collections::BTreeSet<&str> =
+                known.iter().flatten().map(|file| file.object.as_str()).collect();
+            let added: Vec<_> = version
+                .files()
+                .filter(|file| !old.contains(file.object.as_str()))
+                .cloned()
+                .collect();
             self.refill(&added).await;
             known = version.levels.clone();
         }

@@ -64,7 +64,10 @@ fn starts(section: &SstSection) -> Vec<usize> {
     let mut rows = 0;
     for (pair, next) in section.index.blocks.windows(2).zip(1..) {
         rows += pair[0].rows as usize;
-        if rows + pair[1].rows as usize > MAX_ROWS || next - starts[starts.len() - 1] == MAX_BLOCKS || pair[0].rows < FEW_ROWS {
+        if rows + pair[1].rows as usize > MAX_ROWS
+            || next - starts[starts.len() - 1] == MAX_BLOCKS
+            || pair[0].rows < FEW_ROWS
+        {
             starts.push(next);
             rows = 0;
         }
@@ -94,18 +97,32 @@ impl<'a> RowGroup<'a> {
     }
 
     pub(crate) fn is_cached(&self, columns: &[usize]) -> bool {
-        let stored = columns.iter().copied().filter(|column| *column < self.section.schema.fields().len());
-        stored.map(Some).chain([None]).all(|column| self.file.context.cache.contains(self.cache_key(column)))
+        let stored =
+            columns.iter().copied().filter(|column| *column < self.section.schema.fields().len());
+        stored
+            .map(Some)
+            .chain([None])
+            .all(|column| self.file.context.cache.contains(self.cache_key(column)))
     }
 
     /// Its blocks within a range that are read, given the zone maps.
-    pub(crate) fn candidates(&self, range: &Range<usize>, conditions: &[ScanCondition]) -> Vec<usize> {
+    pub(crate) fn candidates(
+        &self,
+        range: &Range<usize>,
+        conditions: &[ScanCondition],
+    ) -> Vec<usize> {
         let all = self.blocks.start.max(range.start)..self.blocks.end.min(range.end);
         let mut numbers = Vec::from_iter(all.clone());
         for condition in conditions {
-            let map = self.section.index.zone_maps.iter().find(|map| map.column == condition.column);
-            let Some((map, [value, _])) = map.zip(zone_map::bounds(&condition.value)) else { continue };
-            let overlaps = |[low, high]: [i64; 2]| (condition.order.is_gt() || low <= value) && (condition.order.is_lt() || high >= value);
+            let map =
+                self.section.index.zone_maps.iter().find(|map| map.column == condition.column);
+            let Some((map, [value, _])) = map.zip(zone_map::bounds(&condition.value)) else {
+                continue;
+            };
+            let overlaps = |[low, high]: [i64; 2]| {
+                (condition.order.is_gt() || low <= value)
+                    && (condition.order.is_lt() || high >= value)
+            };
             numbers.retain(|number| overlaps(map.bounds[*number]));
         }
         if self.is_dense(numbers.len()) { all.collect() } else { numbers }
@@ -116,7 +133,11 @@ impl<'a> RowGroup<'a> {
     }
 
     /// At least the rows of a range of blocks that meet the conditions; `None` if there are none.
-    pub(crate) async fn read(&self, range: &Range<usize>, request: &RowGroupRequest<'_>) -> Result<Option<SortedBlock>> {
+    pub(crate) async fn read(
+        &self,
+        range: &Range<usize>,
+        request: &RowGroupRequest<'_>,
+    ) -> Result<Option<SortedBlock>> {
         let mut numbers = self.candidates(range, request.conditions);
         if numbers.is_empty() {
             return Ok(None);
@@ -134,7 +155,8 @@ impl<'a> RowGroup<'a> {
         }
         let columns = reader.columns(request.columns).await?;
         let keys = reader.keys().await?;
-        let rows = block::batch(Arc::new(request.schema.project(request.columns)?), columns, keys.len())?;
+        let rows =
+            block::batch(Arc::new(request.schema.project(request.columns)?), columns, keys.len())?;
         Ok(Some(SortedBlock { rows, ..SortedBlock::clone(&keys) }))
     }
 }
@@ -158,23 +180,37 @@ impl RowGroupReader<'_> {
     }
 
     async fn fetch(&mut self) -> Result<()> {
-        while let Some(((prefetcher, position), number)) = self.request.prefetcher.zip(self.numbers.get(self.encoded.len()))
+        while let Some(((prefetcher, position), number)) =
+            self.request.prefetcher.zip(self.numbers.get(self.encoded.len()))
             && let Some(block) = prefetcher.block(position, *number).await
         {
             self.encoded.push(block);
         }
         let RowGroup { file, section, .. } = self.group;
         if let missing @ [_, ..] = &self.numbers[self.encoded.len()..] {
-            self.encoded.extend(Box::pin(file.fetch(section, missing, section.has_wide(Some(self.request.columns)))).await?);
+            self.encoded.extend(
+                Box::pin(file.fetch(
+                    section,
+                    missing,
+                    section.has_wide(Some(self.request.columns)),
+                ))
+                .await?,
+            );
         }
         Ok(())
     }
 
     async fn drop_unmatched(&mut self) -> Result<()> {
         let mut matches = BooleanBuffer::new_set(self.row_counts().sum());
-        let conditions =
-            Vec::from_iter(self.request.conditions.iter().filter(|condition| self.request.columns.contains(&condition.column)));
-        let columns = self.columns(&Vec::from_iter(conditions.iter().map(|condition| condition.column))).await?;
+        let conditions = Vec::from_iter(
+            self.request
+                .conditions
+                .iter()
+                .filter(|condition| self.request.columns.contains(&condition.column)),
+        );
+        let columns = self
+            .columns(&Vec::from_iter(conditions.iter().map(|condition| condition.column)))
+            .await?;
         for (condition, values) in conditions.iter().zip(&columns) {
             matches = &matches & &condition.matches(values)?;
         }
@@ -183,7 +219,9 @@ impl RowGroupReader<'_> {
             end += rows;
             matches.slice(end - rows, rows).count_set_bits() > 0
         });
-        let kept = Vec::from_iter(has_match.enumerate().filter_map(|(at, has_match)| has_match.then_some(at)));
+        let kept = Vec::from_iter(
+            has_match.enumerate().filter_map(|(at, has_match)| has_match.then_some(at)),
+        );
         if !self.group.is_dense(kept.len()) {
             self.numbers = kept.iter().map(|at| self.numbers[*at]).collect();
             self.encoded = kept.iter().filter_map(|at| self.encoded.get(*at).cloned()).collect();
@@ -203,26 +241,50 @@ impl RowGroupReader<'_> {
     }
 
     fn block_by_block(&self, columns: &[usize]) -> Result<SortedBlock> {
-        let decode = |(number, block): (&usize, _)| self.group.file.decode(self.group.section, *number, Some(columns), block);
-        write::join(&self.numbers.iter().zip(&self.encoded).map(decode).collect::<Result<Vec<_>>>()?)
+        let decode = |(number, block): (&usize, _)| {
+            self.group.file.decode(self.group.section, *number, Some(columns), block)
+        };
+        write::join(
+            &self.numbers.iter().zip(&self.encoded).map(decode).collect::<Result<Vec<_>>>()?,
+        )
     }
 
     async fn columns(&mut self, wanted: &[usize]) -> Result<Vec<ArrayRef>> {
-        let mut columns = Vec::from_iter(wanted.iter().map(|column| self.cache()?.column(self.group.cache_key(Some(*column)))));
-        let mut missing = Vec::from_iter(wanted.iter().zip(&columns).filter(|(_, values)| values.is_none()).map(|(column, _)| *column));
+        let mut columns = Vec::from_iter(
+            wanted.iter().map(|column| self.cache()?.column(self.group.cache_key(Some(*column)))),
+        );
+        let mut missing = Vec::from_iter(
+            wanted
+                .iter()
+                .zip(&columns)
+                .filter(|(_, values)| values.is_none())
+                .map(|(column, _)| *column),
+        );
         if !missing.is_empty() {
             missing.sort_unstable();
             missing.dedup();
-            let stored = missing.partition_point(|column| *column < self.group.section.schema.fields().len());
-            let mut decoded = if stored > 0 { self.fetch().await.and_then(|()| self.decode(&missing[..stored]))? } else { Vec::new() };
+            let stored = missing
+                .partition_point(|column| *column < self.group.section.schema.fields().len());
+            let mut decoded = if stored > 0 {
+                self.fetch().await.and_then(|()| self.decode(&missing[..stored]))?
+            } else {
+                Vec::new()
+            };
             for (column, values) in missing.iter().zip(&decoded) {
-                self.cache().inspect(|cache| cache.insert_column(self.group.cache_key(Some(*column)), values));
+                self.cache().inspect(|cache| {
+                    cache.insert_column(self.group.cache_key(Some(*column)), values)
+                });
             }
             for added in &missing[stored..] {
-                decoded.push(initial_default::column(self.request.schema.field(*added), self.row_counts().sum())?);
+                decoded.push(initial_default::column(
+                    self.request.schema.field(*added),
+                    self.row_counts().sum(),
+                )?);
             }
             for (column, values) in wanted.iter().zip(&mut columns) {
-                values.get_or_insert_with(|| decoded[missing.partition_point(|other| other < column)].clone());
+                values.get_or_insert_with(|| {
+                    decoded[missing.partition_point(|other| other < column)].clone()
+                });
             }
         }
         Ok(columns.into_iter().flatten().collect())
@@ -233,13 +295,25 @@ impl RowGroupReader<'_> {
         if self.numbers.iter().any(|number| index.blocks[*number].flags & IS_PACKED == 0) {
             return Ok(self.block_by_block(columns)?.rows.into_parts().1);
         }
-        let corrupt = |e: String| self.group.file.corrupt(format!("blocks {:?} of table {table} cannot be read: {e}", self.group.blocks));
+        let corrupt = |e: String| {
+            self.group.file.corrupt(format!(
+                "blocks {:?} of table {table} cannot be read: {e}",
+                self.group.blocks
+            ))
+        };
         let blocks = self.numbers.iter().zip(&self.encoded).map(|(number, block)| {
             let wide = WideColumns { positions: &index.wide_columns, bytes: block.wide.as_deref() };
-            PackedPart::locate(&index.blocks[*number], schema.fields().len(), &block.bytes, wide).map_err(corrupt)
+            PackedPart::locate(&index.blocks[*number], schema.fields().len(), &block.bytes, wide)
+                .map_err(corrupt)
         });
         let blocks = blocks.collect::<Result<Vec<_>>>()?;
         let parts = |column: usize| Vec::from_iter(blocks.iter().map(|block| block[column]));
-        columns.iter().map(|column| packed::column(&mut parts(*column), schema.field(*column).data_type()).map_err(corrupt)).collect()
+        columns
+            .iter()
+            .map(|column| {
+                packed::column(&mut parts(*column), schema.field(*column).data_type())
+                    .map_err(corrupt)
+            })
+            .collect()
     }
 }

@@ -54,7 +54,8 @@ async fn merge_step(inputs: &mut Vec<VersionCursor>) -> Result<Vec<RowVersions>>
         input.head = input.blocks.next().await.transpose()?;
     }
     inputs.retain(|input| input.head.is_some());
-    let last_keys = inputs.iter().filter_map(|input| input.head.as_ref()?.keys.iter().next_back()?);
+    let last_keys =
+        inputs.iter().filter_map(|input| input.head.as_ref()?.keys.iter().next_back()?);
     let Some(bound) = last_keys.min().map(<[u8]>::to_vec) else { return Ok(Vec::new()) };
     let mut taken = Vec::new();
     for input in inputs {
@@ -76,7 +77,9 @@ impl BlockRun {
     /// At least the given columns.
     async fn read(&self, columns: Option<&[usize]>) -> Result<Vec<SortedBlock>> {
         match self {
-            BlockRun::File(file, section, numbers) => file.blocks(section, numbers.clone(), columns).await,
+            BlockRun::File(file, section, numbers) => {
+                file.blocks(section, numbers.clone(), columns).await
+            }
             BlockRun::Memtable(block) => Ok(vec![block.as_ref().clone()]),
         }
     }
@@ -84,7 +87,9 @@ impl BlockRun {
     fn may_have(&self, after: Epoch, upto: Epoch) -> bool {
         let overlaps = |(oldest, newest): (Epoch, Epoch)| oldest <= upto && newest > after;
         match self {
-            BlockRun::File(_, section, numbers) => section.index.blocks[numbers.clone()].iter().any(|block| overlaps(block.epochs)),
+            BlockRun::File(_, section, numbers) => {
+                section.index.blocks[numbers.clone()].iter().any(|block| overlaps(block.epochs))
+            }
             BlockRun::Memtable(block) => overlaps(block.epoch_range()),
         }
     }
@@ -138,7 +143,13 @@ impl StoreSnapshot {
             }
             chains.push(first_run..runs.len());
         }
-        Ok(RowVersionBlocks { _snapshot: self.clone(), schema, runs: runs.into(), chains: chains.into(), rows })
+        Ok(RowVersionBlocks {
+            _snapshot: self.clone(),
+            schema,
+            runs: runs.into(),
+            chains: chains.into(),
+            rows,
+        })
     }
 }
 
@@ -154,7 +165,10 @@ impl RowVersionBlocks {
         for runs in self.runs.chunks(CONCURRENT_REQUESTS) {
             let reads: Vec<_> = runs.iter().map(|run| run.read(Some(&[]))).collect();
             for block in futures::future::try_join_all(reads).await?.into_iter().flatten() {
-                (0..block.len()).map(|row| block.epoch(row)).filter(|e| *e > after).for_each(|e| *counts.entry(e).or_default() += 1);
+                (0..block.len())
+                    .map(|row| block.epoch(row))
+                    .filter(|e| *e > after)
+                    .for_each(|e| *counts.entry(e).or_default() += 1);
             }
         }
         Ok(counts)
@@ -166,9 +180,19 @@ impl RowVersionBlocks {
     }
 
     /// The versions of the only commit after `after` and up to `upto`, in groups. Each group's keys are greater than those of the group before.
-    pub fn read_by_key(&self, after: Epoch, upto: Epoch) -> BoxStream<'static, Result<Vec<RowVersions>>> {
-        let inputs: Vec<VersionCursor> =
-            self.chains.iter().map(|runs| VersionCursor { blocks: self.read_runs(runs.clone(), after, upto), head: None }).collect();
+    pub fn read_by_key(
+        &self,
+        after: Epoch,
+        upto: Epoch,
+    ) -> BoxStream<'static, Result<Vec<RowVersions>>> {
+        let inputs: Vec<VersionCursor> = self
+            .chains
+            .iter()
+            .map(|runs| VersionCursor {
+                blocks: self.read_runs(runs.clone(), after, upto),
+                head: None,
+            })
+            .collect();
         futures::stream::try_unfold(inputs, |mut inputs| async move {
             let group = merge_step(&mut inputs).await?;
             Ok((!group.is_empty()).then_some((group, inputs)))
@@ -176,7 +200,12 @@ impl RowVersionBlocks {
         .boxed()
     }
 
-    fn read_runs(&self, runs: Range<usize>, after: Epoch, upto: Epoch) -> BoxStream<'static, Result<RowVersions>> {
+    fn read_runs(
+        &self,
+        runs: Range<usize>,
+        after: Epoch,
+        upto: Epoch,
+    ) -> BoxStream<'static, Result<RowVersions>> {
         let blocks = self.clone();
         let runs: Vec<usize> = runs.filter(|run| self.runs[*run].may_have(after, upto)).collect();
         futures::stream::iter(runs)
@@ -196,7 +225,11 @@ impl RowVersionBlocks {
     async fn run(&self, run: usize, after: Epoch, upto: Epoch) -> Result<Vec<RowVersions>> {
         let mut found = vec![];
         for block in self.runs[run].read(None).await? {
-            let part = versions(project_block(Arc::new(block), None, &self.schema)?.as_ref(), after, upto)?;
+            let part = versions(
+                project_block(Arc::new(block), None, &self.schema)?.as_ref(),
+                after,
+                upto,
+            )?;
             found.extend(part.filter(|part| part.keys.len() > 0));
         }
         Ok(found)
@@ -214,16 +247,33 @@ fn versions(block: &SortedBlock, after: Epoch, upto: Epoch) -> Result<Option<Row
         Some(tombstones) => BooleanArray::new(tombstones.clone(), None),
         None => BooleanArray::from(vec![false; block.len()]),
     };
-    let all = RowVersions { keys: block.keys.clone(), epochs, is_deleted, rows: block.rows.clone() };
-    let wanted: BooleanArray = all.epochs.values().iter().map(|e| Some(*e > after.0 && *e <= upto.0)).collect();
+    let all =
+        RowVersions { keys: block.keys.clone(), epochs, is_deleted, rows: block.rows.clone() };
+    let wanted: BooleanArray =
+        all.epochs.values().iter().map(|e| Some(*e > after.0 && *e <= upto.0)).collect();
     if wanted.true_count() == block.len() {
         return Ok(Some(all));
     }
     let cast = |_| Error::internal("a filter changed the type of a column");
     Ok(Some(RowVersions {
-        keys: filter(&all.keys, &wanted)?.as_any().downcast_ref().cloned().ok_or(()).map_err(cast)?,
-        epochs: filter(&all.epochs, &wanted)?.as_any().downcast_ref().cloned().ok_or(()).map_err(cast)?,
-        is_deleted: filter(&all.is_deleted, &wanted)?.as_any().downcast_ref().cloned().ok_or(()).map_err(cast)?,
+        keys: filter(&all.keys, &wanted)?
+            .as_any()
+            .downcast_ref()
+            .cloned()
+            .ok_or(())
+            .map_err(cast)?,
+        epochs: filter(&all.epochs, &wanted)?
+            .as_any()
+            .downcast_ref()
+            .cloned()
+            .ok_or(())
+            .map_err(cast)?,
+        is_deleted: filter(&all.is_deleted, &wanted)?
+            .as_any()
+            .downcast_ref()
+            .cloned()
+            .ok_or(())
+            .map_err(cast)?,
         rows: filter_record_batch(&all.rows, &wanted)?,
     }))
 }

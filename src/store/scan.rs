@@ -6,7 +6,9 @@ use crate::merge::MergeOptions;
 use crate::prefetch::{PrefetchPlan, RunPrefetcher};
 use crate::row_groups::{self, ScanCondition};
 use crate::snapshot::{ScanOptions, StoreSnapshot};
-use crate::source::{BlockSource, FileChain, KEEP_BLOCKS, MAX_REQUEST_BLOCKS, MergeReader, project_block};
+use crate::source::{
+    BlockSource, FileChain, KEEP_BLOCKS, MAX_REQUEST_BLOCKS, MergeReader, project_block,
+};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_types::key::KeyRange;
@@ -27,13 +29,20 @@ const GROUPED_RUNS: usize = 6;
 
 /// [`FileChain::row_groups`] for a run with this many older ones. Only the oldest skips blocks: a row of another may hide one that matches.
 fn row_groups(options: &ScanOptions, older_runs: usize) -> Option<Vec<ScanCondition>> {
-    let is_long = options.limit.is_none_or(|rows| rows > BATCH_ROWS) || options.read_ahead.is_some();
-    let is_grouped = is_long && !options.reverse && options.columns.is_some() && older_runs < GROUPED_RUNS;
+    let is_long =
+        options.limit.is_none_or(|rows| rows > BATCH_ROWS) || options.read_ahead.is_some();
+    let is_grouped =
+        is_long && !options.reverse && options.columns.is_some() && older_runs < GROUPED_RUNS;
     is_grouped.then(|| if older_runs == 0 { options.conditions.clone() } else { Vec::new() })
 }
 
 /// See [`StoreSnapshot::scan`].
-pub(crate) fn scan(snapshot: StoreSnapshot, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
+pub(crate) fn scan(
+    snapshot: StoreSnapshot,
+    table: TableId,
+    epoch: Epoch,
+    options: ScanOptions,
+) -> BoxStream<'static, Result<RecordBatch>> {
     let prefetchers = prefetch(&snapshot, table, std::slice::from_ref(&options.range), &options);
     scan_range(snapshot, table, epoch, options, &prefetchers)
 }
@@ -46,7 +55,9 @@ pub(crate) fn scan_ranges(
     ranges: Vec<KeyRange>,
     options: ScanOptions,
 ) -> BoxStream<'static, Result<RecordBatch>> {
-    let precedes = |a: &KeyRange, b: &KeyRange| is_empty(&(b.0.clone(), a.1.clone())) && !is_empty(a) && !is_empty(b);
+    let precedes = |a: &KeyRange, b: &KeyRange| {
+        is_empty(&(b.0.clone(), a.1.clone())) && !is_empty(a) && !is_empty(b)
+    };
     let is_remote = snapshot.levels().files.context.objects.is_remote();
     let shares_prefetchers = is_remote && ranges.is_sorted_by(precedes);
     // Nothing is read until the stream is polled.
@@ -55,7 +66,9 @@ pub(crate) fn scan_ranges(
         futures::stream::iter(ranges).flat_map(move |range| {
             let options = ScanOptions { range, ..options.clone() };
             match &prefetchers {
-                Some(prefetchers) => scan_range(snapshot.clone(), table, epoch, options, prefetchers),
+                Some(prefetchers) => {
+                    scan_range(snapshot.clone(), table, epoch, options, prefetchers)
+                }
                 None => scan(snapshot.clone(), table, epoch, options),
             }
         })
@@ -64,17 +77,31 @@ pub(crate) fn scan_ranges(
 }
 
 /// Starts or resumes the prefetching of ascending ranges: of the runs that need the network, and those that a paged scan reads block by block.
-fn prefetch(snapshot: &StoreSnapshot, table: TableId, ranges: &[KeyRange], options: &ScanOptions) -> Vec<Arc<RunPrefetcher>> {
+fn prefetch(
+    snapshot: &StoreSnapshot,
+    table: TableId,
+    ranges: &[KeyRange],
+    options: &ScanOptions,
+) -> Vec<Arc<RunPrefetcher>> {
     let is_paged = options.read_ahead.is_some();
     let may_be_long = options.limit.is_none_or(|rows| rows > BATCH_ROWS) || ranges.len() > 1;
-    if options.reverse || !(is_paged || may_be_long && snapshot.levels().files.context.objects.is_remote()) {
+    if options.reverse
+        || !(is_paged || may_be_long && snapshot.levels().files.context.objects.is_remote())
+    {
         return Vec::new();
     }
     let files_of = |run: TableRun<'_>| -> Vec<_> {
-        run.parts().iter().filter(|part| ranges.iter().any(|range| part.overlaps(range))).map(|part| part.file.clone()).collect()
+        run.parts()
+            .iter()
+            .filter(|part| ranges.iter().any(|range| part.overlaps(range)))
+            .map(|part| part.file.clone())
+            .collect()
     };
-    let mut runs: Vec<_> = snapshot.levels().runs(table).into_iter().map(files_of).rev().enumerate().collect();
-    runs.retain(|(older_runs, files)| files.iter().any(|file| is_paged && *older_runs >= GROUPED_RUNS || !file.is_local()));
+    let mut runs: Vec<_> =
+        snapshot.levels().runs(table).into_iter().map(files_of).rev().enumerate().collect();
+    runs.retain(|(older_runs, files)| {
+        files.iter().any(|file| is_paged && *older_runs >= GROUPED_RUNS || !file.is_local())
+    });
     let max_rows = options.limit.filter(|_| !is_paged && ranges.len() == 1).unwrap_or(usize::MAX);
     let count = runs.len();
     let plan = |older_runs| {
@@ -90,7 +117,11 @@ fn prefetch(snapshot: &StoreSnapshot, table: TableId, ranges: &[KeyRange], optio
     let read_ahead = options.read_ahead.clone().unwrap_or_default();
     let mut running = read_ahead.0.lock();
     let resume = |(older_runs, files): (usize, Vec<_>)| {
-        running.iter().find(|known| known.ends_with(&files)).cloned().unwrap_or_else(|| RunPrefetcher::start(&plan(older_runs), files))
+        running
+            .iter()
+            .find(|known| known.ends_with(&files))
+            .cloned()
+            .unwrap_or_else(|| RunPrefetcher::start(&plan(older_runs), files))
     };
     *running = runs.into_iter().map(resume).collect();
     running.clone()
@@ -145,13 +176,19 @@ impl RangeScan {
             return Ok(None);
         }
         if options.with_keys {
-            let fields: Vec<_> = schema.fields().iter().cloned().chain([Arc::new(Field::new("_key", DataType::Binary, false))]).collect();
+            let fields: Vec<_> = schema
+                .fields()
+                .iter()
+                .cloned()
+                .chain([Arc::new(Field::new("_key", DataType::Binary, false))])
+                .collect();
             schema = Arc::new(Schema::new(fields));
         }
         let mut sources = memory_sources(snapshot, table, &stored, epoch, &options)?;
         sources.extend(run_sources(snapshot, table, &stored, epoch, &options, prefetchers)?);
         let left = options.limit.unwrap_or(usize::MAX);
-        let slice_rows = if row_groups(&options, 0).is_some() { row_groups::MAX_ROWS } else { BATCH_ROWS };
+        let slice_rows =
+            if row_groups(&options, 0).is_some() { row_groups::MAX_ROWS } else { BATCH_ROWS };
         let merge = MergeOptions {
             // Later epochs of the buffer are not among the sources.
             visible: if snapshot.overlay.is_some() { Epoch::MAX } else { epoch },
@@ -164,7 +201,12 @@ impl RangeScan {
             epoch,
             history: None,
         };
-        Ok(Some(RangeScan { reader: MergeReader::new(sources, merge), schema, with_keys: options.with_keys, left }))
+        Ok(Some(RangeScan {
+            reader: MergeReader::new(sources, merge),
+            schema,
+            with_keys: options.with_keys,
+            left,
+        }))
     }
 
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
@@ -219,7 +261,9 @@ pub(crate) fn chains(blocks: &[Arc<SortedBlock>]) -> Vec<Vec<Arc<SortedBlock>>> 
     sorted.sort_by(|a, b| a.key(0).cmp(b.key(0)));
     let mut chains: Vec<Vec<Arc<SortedBlock>>> = vec![];
     for block in sorted {
-        let fits = chains.iter_mut().find(|chain| chain.last().is_some_and(|last| last.key(last.len() - 1) < block.key(0)));
+        let fits = chains
+            .iter_mut()
+            .find(|chain| chain.last().is_some_and(|last| last.key(last.len() - 1) < block.key(0)));
         match fits {
             Some(chain) => chain.push(block.clone()),
             None => chains.push(vec![block.clone()]),
@@ -247,12 +291,18 @@ fn run_sources(
             TableRun::Memtable(run) => {
                 let block = run.block()?;
                 if !block.range(&options.range.0, &options.range.1).is_empty() {
-                    sources.push(BlockSource::Memory([project_block(block, columns.as_deref(), stored)?].into()));
+                    sources.push(BlockSource::Memory(
+                        [project_block(block, columns.as_deref(), stored)?].into(),
+                    ));
                 }
                 continue;
             }
         };
-        let mut files: VecDeque<_> = chain.iter().filter(|part| part.overlaps(&options.range)).map(|part| part.file.clone()).collect();
+        let mut files: VecDeque<_> = chain
+            .iter()
+            .filter(|part| part.overlaps(&options.range))
+            .map(|part| part.file.clone())
+            .collect();
         if files.is_empty() {
             continue;
         }
@@ -263,10 +313,17 @@ fn run_sources(
             columns: columns.clone(),
             row_groups: row_groups(options, older_runs),
             schema: Some(stored.clone()),
-            max_ahead: if files[0].is_local() { max_ahead.min(MAX_REQUEST_BLOCKS) } else { MAX_REQUEST_BLOCKS },
+            max_ahead: if files[0].is_local() {
+                max_ahead.min(MAX_REQUEST_BLOCKS)
+            } else {
+                MAX_REQUEST_BLOCKS
+            },
             reverse: options.reverse,
             keep: if options.read_ahead.is_some() { 0 } else { KEEP_BLOCKS },
-            prefetcher: prefetchers.iter().find(|prefetcher| prefetcher.position(&files[0]).is_some()).cloned(),
+            prefetcher: prefetchers
+                .iter()
+                .find(|prefetcher| prefetcher.position(&files[0]).is_some())
+                .cloned(),
             ..FileChain::new(table, files, options.range.clone())
         })));
     }
@@ -276,7 +333,8 @@ fn run_sources(
 fn is_empty(range: &(Bound<Vec<u8>>, Bound<Vec<u8>>)) -> bool {
     match range {
         (Bound::Included(low), Bound::Included(high)) => low > high,
-        (Bound::Included(low) | Bound::Excluded(low), Bound::Excluded(high)) | (Bound::Excluded(low), Bound::Included(high)) => low >= high,
+        (Bound::Included(low) | Bound::Excluded(low), Bound::Excluded(high))
+        | (Bound::Excluded(low), Bound::Included(high)) => low >= high,
         _ => false,
     }
 }
@@ -284,7 +342,11 @@ fn is_empty(range: &(Bound<Vec<u8>>, Bound<Vec<u8>>)) -> bool {
 /// The error for a read below the committed epoch, whose row versions uploads have merged away.
 pub(crate) fn too_old(table: TableId, epoch: Epoch, committed: Epoch) -> Error {
     use eddyline_types::{ErrorKind, SqlState};
-    Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, format!("epoch {epoch} of table {table} can no longer be read"))
-        .with_detail(format!("The table is committed at epoch {committed}."))
-        .with_hint("Read the frontier again and take a new snapshot.")
+    Error::new(
+        ErrorKind::Conflict,
+        SqlState::SERIALIZATION_FAILURE,
+        format!("epoch {epoch} of table {table} can no longer be read"),
+    )
+    .with_detail(format!("The table is committed at epoch {committed}."))
+    .with_hint("Read the frontier again and take a new snapshot.")
 }

@@ -61,7 +61,12 @@ pub struct StoreSnapshot {
 impl StoreSnapshot {
     /// Rows of a table at an epoch, in key order, as batches of up to a few thousand rows. Tombstones and newer rows are not shown.
     /// An epoch below the table's committed one (a commit came in between) is an error of kind `Conflict`: read the frontier again.
-    pub fn scan(&self, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
+    pub fn scan(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+        options: ScanOptions,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
         crate::scan::scan(self.clone(), table, epoch, options)
     }
 
@@ -128,7 +133,12 @@ impl StoreSnapshot {
 
     /// An upper bound on a table's rows: the number of its row versions, deletions included.
     pub fn row_versions(&self, table: TableId, epoch: Epoch) -> Result<usize> {
-        let mut rows = self.buffer(table).iter().flat_map(|buffer| buffer.newest_first(epoch)).map(|block| block.len()).sum();
+        let mut rows = self
+            .buffer(table)
+            .iter()
+            .flat_map(|buffer| buffer.newest_first(epoch))
+            .map(|block| block.len())
+            .sum();
         for run in self.runs(table, epoch).into_iter().chain(self.overlay_runs()) {
             rows += match run {
                 TableRun::Memtable(run) => run.block()?.len(),
@@ -139,7 +149,11 @@ impl StoreSnapshot {
     }
 
     /// Evenly spaced blocks of a table's row versions.
-    pub fn sample(&self, table: TableId, epoch: Epoch) -> BoxFuture<'_, Result<crate::TableSample>> {
+    pub fn sample(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+    ) -> BoxFuture<'_, Result<crate::TableSample>> {
         Box::pin(crate::sample::sample(self, table, epoch))
     }
 
@@ -160,13 +174,22 @@ impl StoreSnapshot {
 
     /// Newest first.
     pub(crate) fn overlay_runs(&self) -> Vec<TableRun<'_>> {
-        self.overlay.iter().flat_map(|rows| rows.runs.0.iter().rev()).map(crate::spill::SpilledRun::probe).collect()
+        self.overlay
+            .iter()
+            .flat_map(|rows| rows.runs.0.iter().rev())
+            .map(crate::spill::SpilledRun::probe)
+            .collect()
     }
 
     /// What is below a table's buffered blocks at an epoch, newest run first.
     pub(crate) fn runs(&self, table: TableId, epoch: Epoch) -> Vec<TableRun<'_>> {
         let mut runs = self.levels.runs(table);
-        for run in self.buffer(table).iter().flat_map(|buffer| &buffer.spilled.0).filter(|run| run.epoch <= epoch) {
+        for run in self
+            .buffer(table)
+            .iter()
+            .flat_map(|buffer| &buffer.spilled.0)
+            .filter(|run| run.epoch <= epoch)
+        {
             runs.insert(0, run.probe());
         }
         runs

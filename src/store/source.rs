@@ -75,7 +75,11 @@ pub(crate) struct FileCursor {
 
 impl FileChain {
     /// Reads all columns, forward, past the block cache.
-    pub(crate) fn new(table: TableId, files: VecDeque<Arc<SstFile>>, range: (Bound<Vec<u8>>, Bound<Vec<u8>>)) -> Self {
+    pub(crate) fn new(
+        table: TableId,
+        files: VecDeque<Arc<SstFile>>,
+        range: (Bound<Vec<u8>>, Bound<Vec<u8>>),
+    ) -> Self {
         let (columns, schema, prefetcher, current) = Default::default();
         FileChain {
             table,
@@ -110,18 +114,33 @@ impl FileChain {
                 check_schema(self.table, &file, &section, schema)?;
             }
             let left = section.blocks_in(&self.range.0, &self.range.1);
-            let position = self.prefetcher.as_ref().and_then(|prefetcher| prefetcher.position(&file));
+            let position =
+                self.prefetcher.as_ref().and_then(|prefetcher| prefetcher.position(&file));
             let is_long = left.len() >= MIN_SCAN_BLOCKS && !file.is_temporary();
-            self.current = Some(FileCursor { file, section, left, is_long, fetched: VecDeque::new(), position });
+            self.current = Some(FileCursor {
+                file,
+                section,
+                left,
+                is_long,
+                fetched: VecDeque::new(),
+                position,
+            });
         }
     }
 
     /// `None`: some blocks were skipped.
     async fn read(&mut self, cursor: &mut FileCursor) -> Result<Option<Arc<SortedBlock>>> {
-        let (true, Some(conditions), Some(schema), Some(columns)) = (cursor.is_long, &self.row_groups, &self.schema, &self.columns) else {
+        let (true, Some(conditions), Some(schema), Some(columns)) =
+            (cursor.is_long, &self.row_groups, &self.schema, &self.columns)
+        else {
             return self.read_block(cursor).await.map(Some);
         };
-        let request = RowGroupRequest { schema, columns, conditions, prefetcher: self.prefetcher.as_deref().zip(cursor.position) };
+        let request = RowGroupRequest {
+            schema,
+            columns,
+            conditions,
+            prefetcher: self.prefetcher.as_deref().zip(cursor.position),
+        };
         let group = RowGroup::of(&cursor.file, &cursor.section, cursor.left.start);
         let rows = Box::pin(group.read(&cursor.left, &request)).await?;
         cursor.left.start = group.blocks.end;
@@ -130,7 +149,11 @@ impl FileChain {
 
     async fn read_block(&mut self, cursor: &mut FileCursor) -> Result<Arc<SortedBlock>> {
         let number = if self.reverse { cursor.left.end - 1 } else { cursor.left.start };
-        let mut whole = cursor.fetched.is_empty().then(|| cursor.file.cached_block(&cursor.section, number)).flatten();
+        let mut whole = cursor
+            .fetched
+            .is_empty()
+            .then(|| cursor.file.cached_block(&cursor.section, number))
+            .flatten();
         if whole.is_none() && cursor.fetched.is_empty() {
             self.fetch(cursor, number).await?;
         }
@@ -138,7 +161,10 @@ impl FileChain {
         *left = if self.reverse { left.start..number } else { number + 1..left.end };
         let encoded = fetched.pop_front();
         let schema = self.schema.as_ref().unwrap_or(&section.schema);
-        if let Some(encoded) = encoded.as_ref().filter(|block| self.keep > 0 && (block.wide.is_some() || !section.has_wide(None))) {
+        if let Some(encoded) = encoded
+            .as_ref()
+            .filter(|block| self.keep > 0 && (block.wide.is_some() || !section.has_wide(None)))
+        {
             whole = Some(file.decode_and_cache(section, number, encoded)?);
         }
         self.keep = self.keep.saturating_sub(1);
@@ -149,16 +175,24 @@ impl FileChain {
         // The file lacks columns that were added after it was written.
         let there = section.schema.fields().len();
         match self.columns.as_deref() {
-            None => project_block(Arc::new(file.decode(section, number, None, &encoded)?), None, schema),
+            None => {
+                project_block(Arc::new(file.decode(section, number, None, &encoded)?), None, schema)
+            }
             Some(columns) if columns.iter().all(|column| *column < there) => {
                 file.decode(section, number, Some(columns), &encoded).map(Arc::new)
             }
             Some(columns) => {
-                let stored: Vec<usize> = columns.iter().copied().filter(|column| *column < there).collect();
-                let places: Vec<usize> =
-                    columns.iter().map(|column| stored.iter().position(|at| at == column).unwrap_or(usize::MAX)).collect();
+                let stored: Vec<usize> =
+                    columns.iter().copied().filter(|column| *column < there).collect();
+                let places: Vec<usize> = columns
+                    .iter()
+                    .map(|column| stored.iter().position(|at| at == column).unwrap_or(usize::MAX))
+                    .collect();
                 let block = file.decode(section, number, Some(&stored), &encoded)?;
-                Ok(Arc::new(SortedBlock { rows: spread(&block.rows, &places, &Arc::new(schema.project(columns)?))?, ..block }))
+                Ok(Arc::new(SortedBlock {
+                    rows: spread(&block.rows, &places, &Arc::new(schema.project(columns)?))?,
+                    ..block
+                }))
             }
         }
     }
@@ -192,7 +226,11 @@ impl FileChain {
 }
 
 /// The wanted columns of a block (`None`: all) of a table with the given schema.
-pub(crate) fn project_block(block: Arc<SortedBlock>, columns: Option<&[usize]>, schema: &SchemaRef) -> Result<Arc<SortedBlock>> {
+pub(crate) fn project_block(
+    block: Arc<SortedBlock>,
+    columns: Option<&[usize]>,
+    schema: &SchemaRef,
+) -> Result<Arc<SortedBlock>> {
     let there = block.rows.num_columns();
     let rows = match columns {
         None if there == schema.fields().len() => return Ok(block),
@@ -200,7 +238,12 @@ pub(crate) fn project_block(block: Arc<SortedBlock>, columns: Option<&[usize]>, 
         Some(columns) if columns.iter().all(|c| *c < there) => block.rows.project(columns)?,
         Some(columns) => spread(&block.rows, columns, &Arc::new(schema.project(columns)?))?,
     };
-    Ok(Arc::new(SortedBlock { keys: block.keys.clone(), epochs: block.epochs.clone(), tombstones: block.tombstones.clone(), rows }))
+    Ok(Arc::new(SortedBlock {
+        keys: block.keys.clone(),
+        epochs: block.epochs.clone(),
+        tombstones: block.tombstones.clone(),
+        rows,
+    }))
 }
 
 /// Selects columns by position. Columns that were added later have their initial defaults.
@@ -209,14 +252,29 @@ fn spread(rows: &RecordBatch, places: &[usize], schema: &SchemaRef) -> Result<Re
         Some(column) => Ok(column.clone()),
         None => initial_default::column(field, rows.num_rows()),
     };
-    block::batch(schema.clone(), places.iter().zip(schema.fields()).map(column).collect::<Result<_>>()?, rows.num_rows())
+    block::batch(
+        schema.clone(),
+        places.iter().zip(schema.fields()).map(column).collect::<Result<_>>()?,
+        rows.num_rows(),
+    )
 }
 
 /// A file's schema must be a prefix of its table's schema.
-pub(crate) fn check_schema(table: TableId, file: &SstFile, section: &SstSection, schema: &SchemaRef) -> Result<()> {
-    let types = |s: &SchemaRef| s.fields().iter().map(|f| f.data_type().clone()).collect::<Vec<_>>();
-    if section.schema.fields() != schema.fields() && !types(schema).starts_with(&types(&section.schema)) {
-        return Err(Error::corruption(format!("object \"{}\" has other columns for table {table} than its definition", file.info.object)));
+pub(crate) fn check_schema(
+    table: TableId,
+    file: &SstFile,
+    section: &SstSection,
+    schema: &SchemaRef,
+) -> Result<()> {
+    let types =
+        |s: &SchemaRef| s.fields().iter().map(|f| f.data_type().clone()).collect::<Vec<_>>();
+    if section.schema.fields() != schema.fields()
+        && !types(schema).starts_with(&types(&section.schema))
+    {
+        return Err(Error::corruption(format!(
+            "object \"{}\" has other columns for table {table} than its definition",
+            file.info.object
+        )));
     }
     Ok(())
 }
@@ -251,8 +309,10 @@ impl MergeReader {
             return Ok(());
         }
         // At the start every input needs a block: read them concurrently.
-        let mut wanted: Vec<(usize, &mut BlockSource)> = self.sources.iter_mut().enumerate().filter(|(i, _)| needed.contains(i)).collect();
-        let blocks = futures::future::join_all(wanted.iter_mut().map(|(_, source)| source.next())).await;
+        let mut wanted: Vec<(usize, &mut BlockSource)> =
+            self.sources.iter_mut().enumerate().filter(|(i, _)| needed.contains(i)).collect();
+        let blocks =
+            futures::future::join_all(wanted.iter_mut().map(|(_, source)| source.next())).await;
         let inputs: Vec<usize> = wanted.iter().map(|(i, _)| *i).collect();
         for (input, block) in inputs.into_iter().zip(blocks) {
             self.merge.feed(input, block?);

@@ -28,7 +28,8 @@ pub(crate) struct CostEstimator {
 }
 
 fn dollars(requests: &RequestStats) -> f64 {
-    (requests.writes + requests.lists) as f64 * DOLLARS_PER_WRITE_OR_LIST + requests.reads as f64 * DOLLARS_PER_READ
+    (requests.writes + requests.lists) as f64 * DOLLARS_PER_WRITE_OR_LIST
+        + requests.reads as f64 * DOLLARS_PER_READ
 }
 
 impl CostEstimator {
@@ -49,7 +50,8 @@ impl CostEstimator {
     fn monthly_dollars(&self, requests: &RequestStats) -> f64 {
         let Some((since, spent)) = self.samples.front() else { return 0.0 };
         let storage = self.stored_bytes().unwrap_or(0) as f64 * DOLLARS_PER_BYTE_MONTH;
-        (dollars(requests) - spent) * MONTH.div_duration_f64(since.elapsed().max(SAMPLE_INTERVAL)) + storage
+        (dollars(requests) - spent) * MONTH.div_duration_f64(since.elapsed().max(SAMPLE_INTERVAL))
+            + storage
     }
 }
 
@@ -74,7 +76,8 @@ impl Store {
         loop {
             let stats = self.stats();
             gauge!("eddyline_object_store_monthly_cost_dollars").set(stats.monthly_dollars);
-            gauge!("eddyline_store_disk_cache_bytes").set(stats.disk_cache.unwrap_or_default().used_bytes as f64);
+            gauge!("eddyline_store_disk_cache_bytes")
+                .set(stats.disk_cache.unwrap_or_default().used_bytes as f64);
             if !self.inner.objects.is_remote() {
                 return;
             }

@@ -145,10 +145,15 @@ struct StoreState {
 
 impl Store {
     /// Opens a store over an object store, reading `version` (from meta's state). Does no I/O beyond what is needed to use it.
-    pub async fn open(objects: ObjectStorage, config: StoreConfig, version: Arc<StoreVersion>) -> Result<Self> {
+    pub async fn open(
+        objects: ObjectStorage,
+        config: StoreConfig,
+        version: Arc<StoreVersion>,
+    ) -> Result<Self> {
         // Export the counter at 0, so that alerts see its first increase.
         metrics::counter!("eddyline_store_write_stalls_total").increment(0);
-        let context = ReadContext::new(objects.clone(), config.block_cache_bytes, config.prefetch_bytes);
+        let context =
+            ReadContext::new(objects.clone(), config.block_cache_bytes, config.prefetch_bytes);
         let levels = Arc::new(OpenVersion::open(version, None, &context));
         let mut buffer = SharedBuffer::default();
         for (table, epoch) in &levels.version.committed {
@@ -213,12 +218,21 @@ impl Store {
         if write.rows.num_rows() == 0 {
             return Ok(());
         }
-        let tombstones = write.tombstones.map(|t| t.values().clone()).filter(|t| t.count_set_bits() > 0);
-        let block = SortedBlock { keys: write.keys, epochs: BlockEpochs::Same(epoch), tombstones, rows: write.rows };
+        let tombstones =
+            write.tombstones.map(|t| t.values().clone()).filter(|t| t.count_set_bits() > 0);
+        let block = SortedBlock {
+            keys: write.keys,
+            epochs: BlockEpochs::Same(epoch),
+            tombstones,
+            rows: write.rows,
+        };
         let mut state = self.inner.state.lock();
         let schema = state.tables.get(&write.table).ok_or_else(|| unknown(write.table))?;
         if schema.fields() != block.rows.schema().fields() {
-            return Err(Error::internal(format!("a write to table {} has other columns than the table", write.table)));
+            return Err(Error::internal(format!(
+                "a write to table {} has other columns than the table",
+                write.table
+            )));
         }
         state.buffer.write(write.table, epoch, block)?;
         self.inner.buffer_gauge.set(state.buffer.bytes as f64);
@@ -241,21 +255,28 @@ impl Store {
     /// Whether compaction should run without pauses: there is a backlog, or a full compaction was requested.
     pub(crate) fn is_behind(&self) -> bool {
         let StoreVersion { levels, vacuum, .. } = &*self.inner.levels().version;
-        let runs = *self.inner.level_0_files.borrow() + levels.iter().skip(1).filter(|files| !files.is_empty()).count();
+        let runs = *self.inner.level_0_files.borrow()
+            + levels.iter().skip(1).filter(|files| !files.is_empty()).count();
         runs > URGENT_RUNS || vacuum.requested > vacuum.completed
     }
 
     /// Waits until the compaction backlog is close to throttling writers.
     pub async fn wait_for_backlog(&self) {
         // The sender lives as long as the store.
-        let _ = self.inner.level_0_files.subscribe().wait_for(|files| *files > UNTHROTTLED_RUNS / 2).await;
+        let _ = self
+            .inner
+            .level_0_files
+            .subscribe()
+            .wait_for(|files| *files > UNTHROTTLED_RUNS / 2)
+            .await;
     }
 
     /// The largest number of sorted runs of these tables in excess of the unthrottled number, or the excess of the whole store.
     fn debt(&self, tables: &[TableId]) -> usize {
         let levels = self.inner.state.lock().levels.clone();
         let runs = tables.iter().map(|table| levels.file_runs(*table)).max();
-        let of_store = levels.version.levels.first().map_or(0, Vec::len).saturating_sub(UNTHROTTLED_FILES) / 4;
+        let of_store =
+            levels.version.levels.first().map_or(0, Vec::len).saturating_sub(UNTHROTTLED_FILES) / 4;
         runs.unwrap_or(0).saturating_sub(UNTHROTTLED_RUNS).max(of_store)
     }
 
@@ -282,7 +303,9 @@ impl Store {
             metrics::counter!("eddyline_store_write_stalls_total").increment(1);
             let left = deadline.saturating_duration_since(clock::now());
             if left.is_zero() || clock::timeout(left, freed).await.is_none() {
-                tracing::warn!("the shared buffer is over its limit for {ADMIT_DEADLINE:?}; admitting writes anyway");
+                tracing::warn!(
+                    "the shared buffer is over its limit for {ADMIT_DEADLINE:?}; admitting writes anyway"
+                );
                 return;
             }
         }
@@ -316,7 +339,12 @@ impl Store {
         let mut guard = UploadGuard { store: self, tickets: Some(&tickets) };
         let mut logged = Vec::new();
         if self.fits_in_log(&shares, &levels.version) {
-            logged = memtable::encode_all(std::mem::take(&mut shares), epoch, self.inner.logged_schemas.clone()).await?;
+            logged = memtable::encode_all(
+                std::mem::take(&mut shares),
+                epoch,
+                self.inner.logged_schemas.clone(),
+            )
+            .await?;
         }
         let shares = shares.into_iter().map(|share| {
             let table = share.table;
@@ -328,18 +356,28 @@ impl Store {
         let mut files = vec![];
         if !shares.is_empty() {
             let sizes = self.inner.sizes();
-            let put = self.inner.put_files(SstOrigin::Checkpoint(epoch), retry_delay, |files| upload::encode(shares, epoch, sizes, files));
+            let put = self.inner.put_files(SstOrigin::Checkpoint(epoch), retry_delay, |files| {
+                upload::encode(shares, epoch, sizes, files)
+            });
             files = Box::pin(put).await?;
         }
         guard.tickets = None;
         self.inner.state.lock().buffer.uploaded(&tickets, epoch)?;
-        metrics::histogram!("eddyline_store_upload_seconds").record(clock::now().duration_since(start).as_secs_f64());
-        Ok(VersionDelta { added: files.into_iter().map(|f| (0, f)).collect(), committed, history, logged, ..VersionDelta::default() })
+        metrics::histogram!("eddyline_store_upload_seconds")
+            .record(clock::now().duration_since(start).as_secs_f64());
+        Ok(VersionDelta {
+            added: files.into_iter().map(|f| (0, f)).collect(),
+            committed,
+            history,
+            logged,
+            ..VersionDelta::default()
+        })
     }
 
     fn fits_in_log(&self, shares: &[SealedTable], version: &StoreVersion) -> bool {
         let config = &self.inner.config;
-        let mut sizes = shares.iter().flat_map(|share| &share.blocks).map(|block| block.memory_bytes());
+        let mut sizes =
+            shares.iter().flat_map(|share| &share.blocks).map(|block| block.memory_bytes());
         !config.flush_interval.is_zero()
             && !self.inner.is_logging_suspended.load(Ordering::Relaxed)
             && version.codec >= codec::INCREMENTAL_COMMITS
@@ -359,7 +397,8 @@ impl Store {
         if !supersedes(&version, &previous.version) {
             return;
         }
-        let levels = Arc::new(OpenVersion::open(version.clone(), Some(&previous), &self.inner.context));
+        let levels =
+            Arc::new(OpenVersion::open(version.clone(), Some(&previous), &self.inner.context));
         let mut state = self.inner.state.lock();
         // Another install may have come in between.
         if !supersedes(&version, &state.levels.version) {
@@ -375,7 +414,9 @@ impl Store {
                 state.watchers.remove(&table);
             }
         }
-        while let Some((table, _)) = state.dropped.pop_front_if(|(_, at)| at.elapsed() > DROPPED_TABLE_GRACE) {
+        while let Some((table, _)) =
+            state.dropped.pop_front_if(|(_, at)| at.elapsed() > DROPPED_TABLE_GRACE)
+        {
             state.tables.remove(&table);
             state.prefixes.remove(&table);
             state.watchers.remove(&table);
@@ -398,7 +439,13 @@ impl Store {
 
     /// Changes with every version that commits or drops a table.
     pub fn commits(&self, table: TableId) -> watch::Receiver<u64> {
-        self.inner.state.lock().watchers.entry(table).or_insert_with(|| watch::channel(0).0).subscribe()
+        self.inner
+            .state
+            .lock()
+            .watchers
+            .entry(table)
+            .or_insert_with(|| watch::channel(0).0)
+            .subscribe()
     }
 
     /// Changes with every version that is installed.
@@ -411,7 +458,9 @@ impl Store {
         let mut versions = self.versions();
         while self.inner.state.lock().levels.version.id < version {
             versions.borrow_and_update();
-            if self.inner.state.lock().levels.version.id < version && versions.changed().await.is_err() {
+            if self.inner.state.lock().levels.version.id < version
+                && versions.changed().await.is_err()
+            {
                 return;
             }
         }
@@ -464,7 +513,10 @@ impl Store {
     }
 
     /// Deletes files that no commit can name any more and that no reader or backup needs. Returns how many.
-    pub async fn collect_garbage(&self, authority: &dyn garbage::DeletionAuthority) -> Result<usize> {
+    pub async fn collect_garbage(
+        &self,
+        authority: &dyn garbage::DeletionAuthority,
+    ) -> Result<usize> {
         garbage::collect(&self.inner, authority).await
     }
 }
@@ -501,7 +553,11 @@ impl StoreInner {
             codec::COLUMN_GROUPS..codec::PREFIX_DISTRIBUTION => 3,
             codec::PREFIX_DISTRIBUTION.. => 4,
         };
-        SstOptions { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes, format }
+        SstOptions {
+            block_bytes: self.config.block_size_bytes,
+            file_bytes: self.config.file_size_bytes,
+            format,
+        }
     }
 
     /// Runs an encoder on the blocking pool and puts its files as they come. Few are in memory at once.
@@ -528,8 +584,14 @@ impl StoreInner {
             _ => CHECKPOINT_UPLOADS,
         };
         let files = futures::stream::poll_fn(move |cx| receiver.poll_recv(cx));
-        let written = files.map(|file| self.put_file(writer, file, &retry_delay)).buffered(concurrency).try_collect::<Vec<_>>().await;
-        let encoded = encoder.await.unwrap_or_else(|e| Err(Error::internal(format!("the encoder of a file ended: {e}"))));
+        let written = files
+            .map(|file| self.put_file(writer, file, &retry_delay))
+            .buffered(concurrency)
+            .try_collect::<Vec<_>>()
+            .await;
+        let encoded = encoder
+            .await
+            .unwrap_or_else(|e| Err(Error::internal(format!("the encoder of a file ended: {e}"))));
         written.and_then(|written| encoded.map(|()| written))
     }
 
@@ -566,7 +628,8 @@ fn supersedes(version: &StoreVersion, installed: &StoreVersion) -> bool {
 fn observe_version(version: &StoreVersion) {
     for (level, files) in version.levels.iter().enumerate() {
         let bytes: u64 = files.iter().map(|f| f.size_bytes).sum();
-        metrics::gauge!("eddyline_store_files", "level" => level.to_string()).set(files.len() as f64);
+        metrics::gauge!("eddyline_store_files", "level" => level.to_string())
+            .set(files.len() as f64);
         metrics::gauge!("eddyline_store_bytes", "level" => level.to_string()).set(bytes as f64);
     }
     let mut runs = version.levels.iter().filter(|files| !files.is_empty());

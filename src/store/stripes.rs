@@ -39,13 +39,19 @@ impl SstSection {
     /// The stripes that may hold keys from `start` up to `end`.
     pub(crate) fn stripes_in(&self, start: &[u8], end: Option<&[u8]>) -> Range<usize> {
         let starts = self.stripe_starts();
-        let last = end.map_or(starts.len(), |end| starts.partition_point(|block| self.first_suffix(*block) < end));
+        let last = end.map_or(starts.len(), |end| {
+            starts.partition_point(|block| self.first_suffix(*block) < end)
+        });
         starts.partition_point(|block| self.first_suffix(*block) <= start)..last + 1
     }
 }
 
 /// A stripe from the cache, or a new one.
-pub(crate) async fn stripe(part: &FilePart, section: &SstSection, number: usize) -> Result<Arc<SortedBlock>> {
+pub(crate) async fn stripe(
+    part: &FilePart,
+    section: &SstSection,
+    number: usize,
+) -> Result<Arc<SortedBlock>> {
     let key = part.file.stripe_key(section, number);
     if let Some(cached) = part.file.context.cache.block(key) {
         return Ok(cached);
@@ -56,14 +62,19 @@ pub(crate) async fn stripe(part: &FilePart, section: &SstSection, number: usize)
 }
 
 async fn build(part: &FilePart, section: &SstSection, number: usize) -> Result<Arc<SortedBlock>> {
-    let boundary = |at: usize| section.stripe_starts().get(at).map(|block| section.first_suffix(*block));
-    let mut bounds = VnodeBounds::new(number.checked_sub(1).and_then(boundary).unwrap_or_default(), boundary(number));
+    let boundary =
+        |at: usize| section.stripe_starts().get(at).map(|block| section.first_suffix(*block));
+    let mut bounds = VnodeBounds::new(
+        number.checked_sub(1).and_then(boundary).unwrap_or_default(),
+        boundary(number),
+    );
     let mut numbers = Vec::new();
     for vnode in vnode_of(&part.table().first_key)..=vnode_of(&part.table().last_key) {
         numbers.extend(bounds.enter(vnode).blocks(section));
     }
     numbers.dedup();
-    let largest = numbers.iter().map(|number| section.block_bytes(*number, true)).max().unwrap_or_default();
+    let largest =
+        numbers.iter().map(|number| section.block_bytes(*number, true)).max().unwrap_or_default();
     let mut pieces = Vec::new();
     for numbers in numbers.chunks(LOAD_BYTES.div_ceil(largest.max(1))) {
         let blocks = load(&part.file, section, numbers).await?;
@@ -76,18 +87,29 @@ async fn build(part: &FilePart, section: &SstSection, number: usize) -> Result<A
     if let [only] = pieces.as_slice() {
         return Ok(only.clone());
     }
-    let rows = pieces.iter().enumerate().flat_map(|(at, piece)| (0..piece.len()).map(move |row| (at, row)));
+    let rows = pieces
+        .iter()
+        .enumerate()
+        .flat_map(|(at, piece)| (0..piece.len()).map(move |row| (at, row)));
     in_key_order(section, &pieces, rows.collect())
 }
 
-fn in_key_order(section: &SstSection, blocks: &[Arc<SortedBlock>], mut rows: Vec<(usize, usize)>) -> Result<Arc<SortedBlock>> {
+fn in_key_order(
+    section: &SstSection,
+    blocks: &[Arc<SortedBlock>],
+    mut rows: Vec<(usize, usize)>,
+) -> Result<Arc<SortedBlock>> {
     let key = |(block, row): &(usize, usize)| suffix(blocks[*block].key(*row));
     // Stable, so the versions of a key stay newest first.
     rows.sort_by_key(key);
     let is_tombstone = |(block, row): &(usize, usize)| blocks[*block].is_tombstone(*row);
     Ok(Arc::new(SortedBlock {
-        keys: BinaryArray::from_iter_values(rows.iter().map(|row| [&[0; VNODE_BYTES], key(row)].concat())),
-        epochs: BlockEpochs::Each(rows.iter().map(|(block, row)| blocks[*block].epoch(*row).0).collect()),
+        keys: BinaryArray::from_iter_values(
+            rows.iter().map(|row| [&[0; VNODE_BYTES], key(row)].concat()),
+        ),
+        epochs: BlockEpochs::Each(
+            rows.iter().map(|(block, row)| blocks[*block].epoch(*row).0).collect(),
+        ),
         tombstones: rows.iter().any(is_tombstone).then(|| rows.iter().map(is_tombstone).collect()),
         rows: gather(blocks, &rows, &section.schema, None)?,
     }))

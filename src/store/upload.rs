@@ -39,7 +39,11 @@ impl UploadTable {
 
     async fn schema(&self) -> Result<Option<SchemaRef>> {
         match self.spilled.0.last() {
-            Some(run) => Ok(run.parts[0].file.section(self.table).await?.map(|section| section.schema.clone())),
+            Some(run) => Ok(run.parts[0]
+                .file
+                .section(self.table)
+                .await?
+                .map(|section| section.schema.clone())),
             None => Ok(self.blocks.first().map(|block| block.rows.schema())),
         }
     }
@@ -56,7 +60,12 @@ pub(crate) struct SstOptions {
 
 /// Merges and encodes the tables (ascending ids) into files, which go out one by one. Runs on a blocking thread.
 /// Every row gets `epoch`: nobody reads below an epoch that is committed, and one epoch per file lets readers pass blocks through.
-pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: SstOptions, files: mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
+pub(crate) async fn encode(
+    tables: Vec<UploadTable>,
+    epoch: Epoch,
+    sizes: SstOptions,
+    files: mpsc::Sender<(Bytes, SstInfo)>,
+) -> Result<()> {
     let mut left: usize = tables.iter().flat_map(|t| &t.blocks).map(|b| b.memory_bytes()).sum();
     if tables.iter().any(|table| !table.spilled.0.is_empty()) {
         left = usize::MAX;
@@ -74,7 +83,11 @@ pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: SstOpt
             builder.add(block)?;
             if builder.size() >= sizes.file_bytes {
                 left = left.saturating_sub(builder.size());
-                send(std::mem::replace(&mut builder, SstBuilder::with_room(sizes, room(left))?), &files).await?;
+                send(
+                    std::mem::replace(&mut builder, SstBuilder::with_room(sizes, room(left))?),
+                    &files,
+                )
+                .await?;
                 builder.start_table(table.table, &schema, table.prefix)?;
             }
         }
@@ -92,11 +105,18 @@ pub(crate) fn memory_sources(blocks: Vec<Arc<SortedBlock>>) -> Vec<BlockSource> 
             _ => epochs.push(vec![block]),
         }
     }
-    epochs.iter().flat_map(|blocks| chains(blocks)).map(|chain| BlockSource::Memory(chain.into())).collect()
+    epochs
+        .iter()
+        .flat_map(|blocks| chains(blocks))
+        .map(|chain| BlockSource::Memory(chain.into()))
+        .collect()
 }
 
 /// Sends a finished file to the uploader. Backpressure bounds the number of files in memory.
-pub(crate) async fn send(builder: SstBuilder, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
+pub(crate) async fn send(
+    builder: SstBuilder,
+    files: &mpsc::Sender<(Bytes, SstInfo)>,
+) -> Result<()> {
     if let Some(file) = builder.finish(String::new())? {
         // If the receiver is closed, the uploader has failed and reports its own error.
         let _ = files.send(file).await;

@@ -83,13 +83,15 @@ pub(crate) struct VnodeBounds {
 
 impl VnodeBounds {
     pub(crate) fn new(start: &[u8], end: Option<&[u8]>) -> Self {
-        let [low, high] = [start, end.unwrap_or_default()].map(|key| [&[0; VNODE_BYTES], key].concat());
+        let [low, high] =
+            [start, end.unwrap_or_default()].map(|key| [&[0; VNODE_BYTES], key].concat());
         VnodeBounds { low, high, has_end: end.is_some() }
     }
 
     pub(crate) fn enter(&mut self, vnode: VNode) -> &Self {
         self.low[..VNODE_BYTES].copy_from_slice(&vnode.to_be_bytes());
-        self.high[..VNODE_BYTES].copy_from_slice(&(vnode + VNode::from(!self.has_end)).to_be_bytes());
+        self.high[..VNODE_BYTES]
+            .copy_from_slice(&(vnode + VNode::from(!self.has_end)).to_be_bytes());
         self
     }
 
@@ -97,7 +99,8 @@ impl VnodeBounds {
         let first = section.first_block_from(&self.low);
         let later = &section.index.first_keys[first..];
         let is_inside = |key: &[u8]| *key < *self.high;
-        let candidates = if later.get(1).is_some_and(|key| !is_inside(key)) { &later[..1] } else { later };
+        let candidates =
+            if later.get(1).is_some_and(|key| !is_inside(key)) { &later[..1] } else { later };
         first..first + candidates.partition_point(|key| is_inside(key))
     }
 
@@ -111,7 +114,11 @@ impl VnodeBounds {
     }
 
     /// Visits a block's rows in the range, vnode by vnode.
-    pub(crate) fn for_each_vnode(&mut self, block: &SortedBlock, mut visit: impl FnMut(Range<usize>)) {
+    pub(crate) fn for_each_vnode(
+        &mut self,
+        block: &SortedBlock,
+        mut visit: impl FnMut(Range<usize>),
+    ) {
         let (mut row, mut next) = (0, 0);
         while row < block.len() {
             let vnode = vnode_of(block.key(row)).max(next);
@@ -148,11 +155,21 @@ pub(crate) async fn read(
     columns: &[usize],
 ) -> Result<Option<WindowPage>> {
     let stored = snapshot.check(table, epoch)?;
-    let empty =
-        || Candidates { window, epoch, limit, blocks: vec![], ages: vec![], rows: vec![], horizon: None, bytes: 0, is_too_large: false };
+    let empty = || Candidates {
+        window,
+        epoch,
+        limit,
+        blocks: vec![],
+        ages: vec![],
+        rows: vec![],
+        horizon: None,
+        bytes: 0,
+        is_too_large: false,
+    };
     let mut found = empty();
     let mut bounds = VnodeBounds::new(&window.start, window.end.as_deref());
-    let buffered: Vec<_> = snapshot.buffer(table).into_iter().flat_map(|buffer| buffer.newest_first(epoch)).collect();
+    let buffered: Vec<_> =
+        snapshot.buffer(table).into_iter().flat_map(|buffer| buffer.newest_first(epoch)).collect();
     let mut remote = Vec::new();
     // The oldest runs are the largest, so they narrow the search in the others most.
     for (at, run) in snapshot.runs(table, epoch).into_iter().enumerate().rev() {
@@ -162,16 +179,25 @@ pub(crate) async fn read(
         }
         bounds.enter(window.vnode.unwrap_or(0));
         for part in run.parts() {
-            if window.vnode.is_some() && (part.table().last_key < bounds.low || part.table().first_key >= bounds.high) {
+            if window.vnode.is_some()
+                && (part.table().last_key < bounds.low || part.table().first_key >= bounds.high)
+            {
                 continue;
             }
-            if part.file.is_local() { found.search_file(part, age, &bounds, &stored).await? } else { remote.push((part, age)) }
+            if part.file.is_local() {
+                found.search_file(part, age, &bounds, &stored).await?
+            } else {
+                remote.push((part, age))
+            }
         }
     }
     if !remote.is_empty() {
         let mut others: Vec<_> = remote.iter().map(|_| empty()).collect();
-        let searches: Vec<_> =
-            others.iter_mut().zip(remote).map(|(own, (part, age))| own.search_file(part, age, &bounds, &stored)).collect();
+        let searches: Vec<_> = others
+            .iter_mut()
+            .zip(remote)
+            .map(|(own, (part, age))| own.search_file(part, age, &bounds, &stored))
+            .collect();
         try_join_all(searches).await?;
         others.into_iter().for_each(|other| found.absorb(other));
     }
@@ -203,7 +229,13 @@ impl Candidates<'_> {
     }
 
     /// Takes the newest visible version of each key in some rows, at most `wanted`. Returns how many more keys their source may contribute.
-    fn search(&mut self, block: &Arc<SortedBlock>, age: usize, mut rows: Range<usize>, mut wanted: usize) -> usize {
+    fn search(
+        &mut self,
+        block: &Arc<SortedBlock>,
+        age: usize,
+        mut rows: Range<usize>,
+        mut wanted: usize,
+    ) -> usize {
         if rows.is_empty() || self.is_too_large {
             return wanted;
         }
@@ -215,13 +247,19 @@ impl Candidates<'_> {
         while wanted > 0
             && let Some(row) = if self.window.is_reversed { rows.next_back() } else { rows.next() }
         {
-            if self.horizon.as_ref().is_some_and(|last| self.order(suffix(block.key(row)), last).is_gt()) {
+            if self
+                .horizon
+                .as_ref()
+                .is_some_and(|last| self.order(suffix(block.key(row)), last).is_gt())
+            {
                 wanted = 0;
                 break;
             }
             let own = block.epoch(row);
-            let has_newer =
-                row > 0 && block.epoch(row - 1) > own && block.epoch(row - 1) <= self.epoch && block.key(row - 1) == block.key(row);
+            let has_newer = row > 0
+                && block.epoch(row - 1) > own
+                && block.epoch(row - 1) <= self.epoch
+                && block.key(row - 1) == block.key(row);
             if own <= self.epoch && !has_newer {
                 self.rows.push((self.blocks.len() - 1, row));
                 wanted -= 1;
@@ -237,7 +275,10 @@ impl Candidates<'_> {
     fn settle(&mut self) {
         let mut rows = std::mem::take(&mut self.rows);
         if !rows.is_sorted_by(|a, b| self.order(self.key(*a), self.key(*b)).is_lt()) {
-            rows.sort_by(|a, b| self.order(self.key(*a), self.key(*b)).then_with(|| self.ages[a.0].cmp(&self.ages[b.0])));
+            rows.sort_by(|a, b| {
+                self.order(self.key(*a), self.key(*b))
+                    .then_with(|| self.ages[a.0].cmp(&self.ages[b.0]))
+            });
             rows.dedup_by(|later, first| self.key(*later) == self.key(*first));
         }
         rows.truncate(self.count());
@@ -257,26 +298,43 @@ impl Candidates<'_> {
         }
     }
 
-    async fn search_file(&mut self, part: &FilePart, age: usize, bounds: &VnodeBounds, stored: &SchemaRef) -> Result<()> {
+    async fn search_file(
+        &mut self,
+        part: &FilePart,
+        age: usize,
+        bounds: &VnodeBounds,
+        stored: &SchemaRef,
+    ) -> Result<()> {
         let (table, window) = (part.table().table, self.window);
         let Some(section) = part.file.section(table).await? else { return Ok(()) };
         check_schema(table, &part.file, &section, stored)?;
-        let prefix = section.prefix.as_ref().filter(|(bytes, _)| window.vnode.is_some() && *bytes <= VNODE_BYTES + window.prefix_bytes);
-        if prefix.is_some_and(|(bytes, filter)| !filter.may_contain(filter::hash(&bounds.low[..*bytes]))) {
+        let prefix = section.prefix.as_ref().filter(|(bytes, _)| {
+            window.vnode.is_some() && *bytes <= VNODE_BYTES + window.prefix_bytes
+        });
+        if prefix
+            .is_some_and(|(bytes, filter)| !filter.may_contain(filter::hash(&bounds.low[..*bytes])))
+        {
             return Ok(());
         }
         let (mut numbers, all) = match window.vnode {
             Some(_) => (bounds.blocks(&section), section.index.blocks.len()),
-            None => (section.stripes_in(&window.start, window.end.as_deref()), section.stripe_count()),
+            None => {
+                (section.stripes_in(&window.start, window.end.as_deref()), section.stripe_count())
+            }
         };
         let rows_each = (part.table().rows as usize / all.max(1)).max(1);
         self.is_too_large |= matches!(self.limit, WindowLimit::All(count) if numbers.len().saturating_sub(2) * rows_each > count);
         let (mut wanted, mut is_first) = (self.count(), true);
         while wanted > 0 && !numbers.is_empty() && !self.is_too_large {
             let reads_ahead = window.vnode.is_some() && numbers.len() > 1 && !part.file.is_local();
-            let step = if reads_ahead { (wanted / rows_each + 2).min(MAX_BLOCKS_AHEAD).min(numbers.len()) } else { 1 };
+            let step = if reads_ahead {
+                (wanted / rows_each + 2).min(MAX_BLOCKS_AHEAD).min(numbers.len())
+            } else {
+                1
+            };
             let first = if window.is_reversed { numbers.end - step } else { numbers.start };
-            numbers = if window.is_reversed { numbers.start..first } else { first + step..numbers.end };
+            numbers =
+                if window.is_reversed { numbers.start..first } else { first + step..numbers.end };
             let mut blocks = match window.vnode {
                 Some(_) => load(&part.file, &section, &Vec::from_iter(first..first + step)).await?,
                 None => vec![stripe(part, &section, first).await?],
@@ -307,7 +365,12 @@ impl Candidates<'_> {
         rows.retain(|(block, row)| !blocks[*block].is_tombstone(*row));
         let is_slice = rows.is_sorted_by(|a, b| *b == (a.0, a.1 + 1));
         let sliced = rows.first().filter(|_| is_slice).and_then(|(block, first)| {
-            columns.iter().map(|column| Some(blocks[*block].rows.columns().get(*column)?.slice(*first, rows.len()))).collect()
+            columns
+                .iter()
+                .map(|column| {
+                    Some(blocks[*block].rows.columns().get(*column)?.slice(*first, rows.len()))
+                })
+                .collect()
         });
         let columns = match sliced {
             Some(columns) => columns,

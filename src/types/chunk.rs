@@ -5,7 +5,10 @@
 //! reordering of chunks between two barriers means the same.
 
 use crate::{Error, Result};
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions,
+    UInt32Array,
+};
 use arrow::compute;
 use arrow::datatypes::SchemaRef;
 
@@ -114,7 +117,13 @@ impl Chunk {
     pub fn filter(&self, mask: &BooleanArray) -> Result<Self> {
         let batch = compute::filter_record_batch(&self.batch, mask)?;
         let weights = match &self.weights {
-            Some(w) => Some(compute::filter(w, mask)?.as_any().downcast_ref::<Int64Array>().expect("filter keeps the type").clone()),
+            Some(w) => Some(
+                compute::filter(w, mask)?
+                    .as_any()
+                    .downcast_ref::<Int64Array>()
+                    .expect("filter keeps the type")
+                    .clone(),
+            ),
             None => None,
         };
         Ok(Chunk { batch, weights })
@@ -124,7 +133,13 @@ impl Chunk {
     pub fn take(&self, rows: &UInt32Array) -> Result<Self> {
         let batch = compute::take_record_batch(&self.batch, rows)?;
         let weights = match &self.weights {
-            Some(w) => Some(compute::take(w, rows, None)?.as_any().downcast_ref::<Int64Array>().expect("take keeps the type").clone()),
+            Some(w) => Some(
+                compute::take(w, rows, None)?
+                    .as_any()
+                    .downcast_ref::<Int64Array>()
+                    .expect("take keeps the type")
+                    .clone(),
+            ),
             None => None,
         };
         Ok(Chunk { batch, weights })
@@ -132,15 +147,21 @@ impl Chunk {
 
     /// A range of rows, without copying.
     pub fn slice(&self, offset: usize, length: usize) -> Self {
-        Chunk { batch: self.batch.slice(offset, length), weights: self.weights.as_ref().map(|w| w.slice(offset, length)) }
+        Chunk {
+            batch: self.batch.slice(offset, length),
+            weights: self.weights.as_ref().map(|w| w.slice(offset, length)),
+        }
     }
 
     /// Negates all weights.
     pub fn negated(&self) -> Result<Self> {
         let weights = match &self.weights {
-            Some(w) => {
-                w.values().iter().map(|w| w.checked_neg()).collect::<Option<Vec<_>>>().ok_or_else(|| Error::internal("weight overflow"))?
-            }
+            Some(w) => w
+                .values()
+                .iter()
+                .map(|w| w.checked_neg())
+                .collect::<Option<Vec<_>>>()
+                .ok_or_else(|| Error::internal("weight overflow"))?,
             None => vec![-1; self.num_rows()],
         };
         Self::new(self.batch.clone(), weights.into())
@@ -180,6 +201,9 @@ pub fn column_bytes(column: &dyn Array) -> usize {
     }
     match column.as_binary_view_opt() {
         Some(numbers) => size_of_val(&numbers.views()[..]) + numbers.total_buffer_bytes_used(),
-        None => column.to_data().get_slice_memory_size().unwrap_or_else(|_| column.get_array_memory_size()),
+        None => column
+            .to_data()
+            .get_slice_memory_size()
+            .unwrap_or_else(|_| column.get_array_memory_size()),
     }
 }

@@ -31,7 +31,11 @@ impl fmt::Display for Chunk {
         let mut columns: Vec<Vec<String>> = vec![vec![WEIGHT.to_owned()]];
         columns[0].extend((0..self.num_rows()).map(|row| format!("{:+}", self.weight(row))));
         for (field, column) in schema.fields().iter().zip(self.batch().columns()) {
-            let mut cells = vec![format!("{}:{}", quoted(field.name(), ":"), quoted(&short_name(field.data_type()), ""))];
+            let mut cells = vec![format!(
+                "{}:{}",
+                quoted(field.name(), ":"),
+                quoted(&short_name(field.data_type()), "")
+            )];
             let text = TextColumn::new(column.as_ref());
             cells.extend((0..self.num_rows()).map(|row| match (column.is_null(row), &text) {
                 (true, _) | (_, TextColumn::Null) => NULL.to_owned(),
@@ -41,7 +45,10 @@ impl fmt::Display for Chunk {
             columns.push(cells);
         }
         // The weights align to the right, the rest to the left.
-        let widths: Vec<usize> = columns.iter().map(|c| c.iter().map(|cell| cell.chars().count()).max().unwrap_or(0)).collect();
+        let widths: Vec<usize> = columns
+            .iter()
+            .map(|c| c.iter().map(|cell| cell.chars().count()).max().unwrap_or(0))
+            .collect();
         for row in 0..=self.num_rows() {
             let mut line = format!("{:>width$}", columns[0][row], width = widths[0]);
             for (cells, width) in columns.iter().zip(&widths).skip(1) {
@@ -56,7 +63,8 @@ impl fmt::Display for Chunk {
 
 /// Quotes a text if it would be ambiguous, or if it contains one of `separators`.
 fn quoted(text: &str, separators: &str) -> String {
-    let special = |c: char| c.is_whitespace() || c.is_control() || c == '"' || separators.contains(c);
+    let special =
+        |c: char| c.is_whitespace() || c.is_control() || c == '"' || separators.contains(c);
     // A backslash alone needs none: `\x00` is how bytes look.
     if !text.is_empty() && text != NULL && !text.contains(special) {
         return text.to_owned();
@@ -106,7 +114,9 @@ fn split_line(number: usize, line: &str) -> Result<Vec<Cell>> {
         loop {
             match chars.next().ok_or_else(|| malformed(number, "a quote is not closed"))? {
                 '"' => break,
-                '\\' => cell.text.push(unescape(&mut chars).ok_or_else(|| malformed(number, "unknown escape"))?),
+                '\\' => cell
+                    .text
+                    .push(unescape(&mut chars).ok_or_else(|| malformed(number, "unknown escape"))?),
                 c => cell.text.push(c),
             }
         }
@@ -138,7 +148,8 @@ impl FromStr for Chunk {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let mut lines = text.lines().enumerate().map(|(i, l)| (i + 1, l)).filter(|(_, l)| !l.trim().is_empty());
+        let mut lines =
+            text.lines().enumerate().map(|(i, l)| (i + 1, l)).filter(|(_, l)| !l.trim().is_empty());
         let (number, header) = lines.next().ok_or_else(|| malformed(1, "there is no header"))?;
         let mut header = split_line(number, header)?;
         let weighted = header.first().is_some_and(|c| c.text == WEIGHT);
@@ -148,10 +159,15 @@ impl FromStr for Chunk {
         let mut fields = Vec::with_capacity(header.len());
         for cell in &header {
             // A name with colons stands in quotes; types may hold them.
-            let at = cell.quoted.or_else(|| cell.text.find(':')).filter(|at| cell.text[*at..].starts_with(':'));
-            let at = at.ok_or_else(|| malformed(number, format!("`{}` is not name:type", cell.text)))?;
+            let at = cell
+                .quoted
+                .or_else(|| cell.text.find(':'))
+                .filter(|at| cell.text[*at..].starts_with(':'));
+            let at =
+                at.ok_or_else(|| malformed(number, format!("`{}` is not name:type", cell.text)))?;
             let (name, type_name) = (&cell.text[..at], &cell.text[at + 1..]);
-            let data_type = parse_name(type_name).ok_or_else(|| malformed(number, format!("there is no type `{type_name}`")))?;
+            let data_type = parse_name(type_name)
+                .ok_or_else(|| malformed(number, format!("there is no type `{type_name}`")))?;
             fields.push(Field::new(name, data_type, true));
         }
         let mut weights = Vec::new();
@@ -159,13 +175,21 @@ impl FromStr for Chunk {
         for (number, line) in lines {
             let mut cells = split_line(number, line)?.into_iter();
             if weighted {
-                let weight = cells.next().and_then(|c| c.text.parse::<i64>().ok()).filter(|w| *w != 0);
-                weights.push(weight.ok_or_else(|| malformed(number, "a row starts with its weight, e.g. +1"))?);
+                let weight =
+                    cells.next().and_then(|c| c.text.parse::<i64>().ok()).filter(|w| *w != 0);
+                weights.push(
+                    weight.ok_or_else(|| {
+                        malformed(number, "a row starts with its weight, e.g. +1")
+                    })?,
+                );
             } else {
                 weights.push(1);
             }
             if cells.len() != fields.len() {
-                return Err(malformed(number, format!("{} values for {} columns", cells.len(), fields.len())));
+                return Err(malformed(
+                    number,
+                    format!("{} values for {} columns", cells.len(), fields.len()),
+                ));
             }
             for (column, cell) in rows.iter_mut().zip(cells) {
                 column.push((cell.quoted.is_some() || cell.text != NULL).then_some(cell.text));
@@ -177,7 +201,8 @@ impl FromStr for Chunk {
         });
         let columns = columns.collect::<Result<Vec<_>>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(weights.len()));
-        let batch = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;
+        let batch =
+            RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;
         Chunk::new(batch, weights.into())
     }
 }
@@ -215,7 +240,10 @@ mod tests {
         assert!(chunk.column(1).is_valid(2) && chunk.column(0).is_null(1));
         let printed = chunk.to_string();
         assert_eq!(printed.parse::<Chunk>().unwrap(), chunk);
-        assert_eq!(printed.split_whitespace().collect::<Vec<_>>(), text.split_whitespace().collect::<Vec<_>>());
+        assert_eq!(
+            printed.split_whitespace().collect::<Vec<_>>(),
+            text.split_whitespace().collect::<Vec<_>>()
+        );
     }
 
     #[test]
@@ -245,11 +273,14 @@ mod tests {
     }
 
     fn random_text(rng: &mut SmallRng) -> String {
-        let letters = ['a', 'N', ' ', '"', '\\', '\n', '\t', ':', '{', ',', '\0', '\u{85}', 'é', '\u{2028}'];
+        let letters =
+            ['a', 'N', ' ', '"', '\\', '\n', '\t', ':', '{', ',', '\0', '\u{85}', 'é', '\u{2028}'];
         match rng.random_range(0..8) {
             0 => "NULL".into(),
             1 => String::new(),
-            _ => (0..rng.random_range(1..6)).map(|_| letters[rng.random_range(0..letters.len())]).collect(),
+            _ => (0..rng.random_range(1..6))
+                .map(|_| letters[rng.random_range(0..letters.len())])
+                .collect(),
         }
     }
 
@@ -258,7 +289,8 @@ mod tests {
         let rows = rng.random_range(0..8);
         macro_rules! column {
             ($array:ty, $value:expr) => {{
-                let values: Vec<_> = (0..rows).map(|_| rng.random_bool(0.8).then(|| $value)).collect();
+                let values: Vec<_> =
+                    (0..rows).map(|_| rng.random_bool(0.8).then(|| $value)).collect();
                 Arc::new(values.into_iter().collect::<$array>()) as ArrayRef
             }};
         }
@@ -272,32 +304,51 @@ mod tests {
         }
         let text = column!(StringArray, random_text(rng));
         let pair = StructArray::new(
-            vec![Field::new("a", DataType::Int32, true), Field::new("b", DataType::Utf8, true)].into(),
+            vec![Field::new("a", DataType::Int32, true), Field::new("b", DataType::Utf8, true)]
+                .into(),
             vec![column!(Int32Array, rng.random::<i32>()), text.clone()],
             Some((0..rows).map(|_| rng.random_bool(0.8)).collect::<Vec<_>>().into()),
         );
-        let decimals: Decimal128Array = (0..rows).map(|_| rng.random_bool(0.8).then(|| rng.random::<i128>() / 4)).collect();
+        let decimals: Decimal128Array =
+            (0..rows).map(|_| rng.random_bool(0.8).then(|| rng.random::<i128>() / 4)).collect();
         let columns: Vec<ArrayRef> = vec![
             column!(Int64Array, rng.random::<i64>()),
             column!(UInt64Array, rng.random::<u64>()),
-            column!(Float64Array, Some(f64::from_bits(rng.random())).filter(|f| !f.is_nan()).unwrap_or(0.5)),
-            column!(Float32Array, Some(f32::from_bits(rng.random())).filter(|f| !f.is_nan()).unwrap_or(1e10)),
+            column!(
+                Float64Array,
+                Some(f64::from_bits(rng.random())).filter(|f| !f.is_nan()).unwrap_or(0.5)
+            ),
+            column!(
+                Float32Array,
+                Some(f32::from_bits(rng.random())).filter(|f| !f.is_nan()).unwrap_or(1e10)
+            ),
             column!(BooleanArray, rng.random::<bool>()),
             column!(Date32Array, rng.random_range(-1_000_000..100_000_000)),
             column!(Time64MicrosecondArray, rng.random_range(0..86_400_000_000)),
             column!(TimestampMicrosecondArray, rng.random::<i64>() / 64),
-            column!(IntervalMonthDayNanoArray, IntervalMonthDayNano::new(rng.random(), rng.random(), rng.random())),
+            column!(
+                IntervalMonthDayNanoArray,
+                IntervalMonthDayNano::new(rng.random(), rng.random(), rng.random())
+            ),
             Arc::new(decimals.with_precision_and_scale(38, 4).expect("the values fit")),
-            Arc::new((0..rows).map(|_| rng.random_bool(0.8).then(|| random_text(rng).into_bytes())).collect::<BinaryArray>()),
+            Arc::new(
+                (0..rows)
+                    .map(|_| rng.random_bool(0.8).then(|| random_text(rng).into_bytes()))
+                    .collect::<BinaryArray>(),
+            ),
             text,
             Arc::new(list.finish()),
             Arc::new(pair),
         ];
-        let mut fields: Vec<Field> =
-            columns.iter().enumerate().map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true)).collect();
+        let mut fields: Vec<Field> = columns
+            .iter()
+            .enumerate()
+            .map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true))
+            .collect();
         fields[0] = fields[0].clone().with_name(random_text(rng));
         let batch = RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).unwrap();
-        let weights: Vec<i64> = (0..rows).map(|_| [1, -1, i64::MIN, i64::MAX, 7][rng.random_range(0..5)]).collect();
+        let weights: Vec<i64> =
+            (0..rows).map(|_| [1, -1, i64::MIN, i64::MAX, 7][rng.random_range(0..5)]).collect();
         Chunk::new(batch, weights.into()).unwrap()
     }
 
@@ -321,9 +372,15 @@ mod tests {
             let rng = &mut SmallRng::seed_from_u64(seed);
             let mut text = random_chunk(rng).to_string();
             for _ in 0..3 {
-                let at = (0..=text.len()).filter(|i| text.is_char_boundary(*i)).nth(rng.random_range(0..text.chars().count())).unwrap_or(0);
+                let at = (0..=text.len())
+                    .filter(|i| text.is_char_boundary(*i))
+                    .nth(rng.random_range(0..text.chars().count()))
+                    .unwrap_or(0);
                 if rng.random() {
-                    text.insert(at, ['"', '\\', '{', ')', '9', 'e', ' ', 'é'][rng.random_range(0..8)]);
+                    text.insert(
+                        at,
+                        ['"', '\\', '{', ')', '9', 'e', ' ', 'é'][rng.random_range(0..8)],
+                    );
                 } else {
                     text.remove(at);
                 }

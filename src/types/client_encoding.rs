@@ -50,11 +50,21 @@ impl ClientEncoding {
     /// Names are compared by their letters and digits: drivers write `'utf-8'`, with the quotes.
     pub fn named(wanted: &str) -> Result<Self> {
         let letters = |name: &'static str| name.bytes().filter(u8::is_ascii_alphanumeric);
-        let given = || wanted.bytes().filter(u8::is_ascii_alphanumeric).map(|byte| byte.to_ascii_uppercase());
-        let found = ENCODINGS.iter().find(|(name, other, _)| given().eq(letters(name)) || given().eq(letters(other)));
+        let given = || {
+            wanted.bytes().filter(u8::is_ascii_alphanumeric).map(|byte| byte.to_ascii_uppercase())
+        };
+        let found = ENCODINGS
+            .iter()
+            .find(|(name, other, _)| given().eq(letters(name)) || given().eq(letters(other)));
         found.map(|&(name, _, mapping)| ClientEncoding { name, mapping }).ok_or_else(|| {
-            Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("encoding \"{wanted}\" is not supported"))
-                .with_hint(format!("Available values: {}.", ENCODINGS.map(|(name, ..)| name).join(", ")))
+            Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("encoding \"{wanted}\" is not supported"),
+            )
+            .with_hint(format!(
+                "Available values: {}.",
+                ENCODINGS.map(|(name, ..)| name).join(", ")
+            ))
         })
     }
 
@@ -70,18 +80,30 @@ impl ClientEncoding {
 
     /// Decodes a client's bytes. NUL is rejected.
     pub fn decode(self, bytes: &[u8]) -> Result<Cow<'_, str>> {
-        let invalid =
-            |byte: u8| Error::user(SqlState("22021"), format!("invalid byte sequence for encoding \"{}\": 0x{byte:02x}", self.name));
+        let invalid = |byte: u8| {
+            Error::user(
+                SqlState("22021"),
+                format!("invalid byte sequence for encoding \"{}\": 0x{byte:02x}", self.name),
+            )
+        };
         if bytes.contains(&0) {
             return Err(invalid(0));
         }
         match self.mapping {
-            CharsetMapping::Utf8 => std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|e| invalid(bytes[e.valid_up_to()])),
+            CharsetMapping::Utf8 => std::str::from_utf8(bytes)
+                .map(Cow::Borrowed)
+                .map_err(|e| invalid(bytes[e.valid_up_to()])),
             CharsetMapping::Latin1 => Ok(encoding_rs::mem::decode_latin1(bytes)),
-            CharsetMapping::Table(table) => table.decode_without_bom_handling_and_without_replacement(bytes).ok_or_else(|| {
-                let is_unmapped = |byte: &&u8| table.decode_without_bom_handling_and_without_replacement(&[**byte]).is_none();
-                invalid(bytes.iter().find(is_unmapped).copied().unwrap_or_default())
-            }),
+            CharsetMapping::Table(table) => {
+                table.decode_without_bom_handling_and_without_replacement(bytes).ok_or_else(|| {
+                    let is_unmapped = |byte: &&u8| {
+                        table
+                            .decode_without_bom_handling_and_without_replacement(&[**byte])
+                            .is_none()
+                    };
+                    invalid(bytes.iter().find(is_unmapped).copied().unwrap_or_default())
+                })
+            }
         }
     }
 
@@ -110,7 +132,11 @@ impl ClientEncoding {
         lacking.map_or(Ok(()), |character| {
             Err(Error::user(
                 SqlState("22P05"),
-                format!("character U+{:04X} has no equivalent in encoding \"{}\"", u32::from(character), self.name),
+                format!(
+                    "character U+{:04X} has no equivalent in encoding \"{}\"",
+                    u32::from(character),
+                    self.name
+                ),
             ))
         })
     }
@@ -122,17 +148,30 @@ mod tests {
 
     #[test]
     fn text_is_converted_both_ways_or_refused() {
-        for (name, text, bytes) in
-            [("iso-8859-1", "aé\u{80}", &b"a\xe9\x80"[..]), ("win1252", "é€", b"\xe9\x80"), ("'utf-8'", "é", b"\xc3\xa9")]
-        {
+        for (name, text, bytes) in [
+            ("iso-8859-1", "aé\u{80}", &b"a\xe9\x80"[..]),
+            ("win1252", "é€", b"\xe9\x80"),
+            ("'utf-8'", "é", b"\xc3\xa9"),
+        ] {
             let encoding = ClientEncoding::named(name).unwrap();
             let mut out = text.as_bytes().to_vec();
             encoding.encode_from(&mut out, 0).unwrap();
             assert_eq!((&out[..], &*encoding.decode(bytes).unwrap()), (bytes, text));
         }
         let mut out = "a€".as_bytes().to_vec();
-        assert_eq!(ClientEncoding::named("latin1").unwrap().encode_from(&mut out, 0).unwrap_err().sqlstate().0, "22P05");
+        assert_eq!(
+            ClientEncoding::named("latin1")
+                .unwrap()
+                .encode_from(&mut out, 0)
+                .unwrap_err()
+                .sqlstate()
+                .0,
+            "22P05"
+        );
         assert_eq!(out, b"a?");
-        assert!(ClientEncoding::default().decode(b"a\0").is_err() && ClientEncoding::named("EBCDIC").is_err());
+        assert!(
+            ClientEncoding::default().decode(b"a\0").is_err()
+                && ClientEncoding::named("EBCDIC").is_err()
+        );
     }
 }

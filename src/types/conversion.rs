@@ -15,18 +15,29 @@ use arrow::datatypes::{DataType, Decimal128Type};
 pub fn cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     match values.data_type() {
         from if from == to => Ok(values.clone()),
-        from if from.is_number() && to.is_number() && (from.is_sql_numeric() || to.is_sql_numeric()) => numeric::cast(values, to),
+        from if from.is_number()
+            && to.is_number()
+            && (from.is_sql_numeric() || to.is_sql_numeric()) =>
+        {
+            numeric::cast(values, to)
+        }
         from if is_vector(from) && is_halfvec(to) => VectorType::Half.cast_vectors(values),
         DataType::List(_) if is_halfvec(to) => VectorType::Half.cast_arrays(values),
         from if is_extended(from) || is_extended(to) => through_text(values, to),
-        _ => Ok(cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() })?),
+        _ => Ok(cast_with_options(
+            values,
+            to,
+            &CastOptions { safe: false, ..CastOptions::default() },
+        )?),
     }
 }
 
 /// The text form of each value.
 pub fn texts(values: &dyn Array) -> StringArray {
     let (column, nulls) = (TextColumn::new(values), values.logical_nulls());
-    (0..values.len()).map(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)).then(|| column.text(row))).collect()
+    (0..values.len())
+        .map(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)).then(|| column.text(row)))
+        .collect()
 }
 
 /// Prints values and reads them as another type.
@@ -35,13 +46,18 @@ pub fn through_text(values: &dyn Array, to: &DataType) -> Result<ArrayRef> {
 }
 
 /// Applies a cast, with NULL for the values that it rejects.
-pub fn cast_or_null(values: &ArrayRef, to: &DataType, cast: fn(&ArrayRef, &DataType) -> Result<ArrayRef>) -> Result<ArrayRef> {
+pub fn cast_or_null(
+    values: &ArrayRef,
+    to: &DataType,
+    cast: fn(&ArrayRef, &DataType) -> Result<ArrayRef>,
+) -> Result<ArrayRef> {
     match (cast(values, to), values.len()) {
         (Ok(values), _) => Ok(values),
         (Err(_), rows @ ..2) => Ok(arrow::array::new_null_array(to, rows)),
         (Err(_), rows) => {
             let [first, second] =
-                [values.slice(0, rows / 2), values.slice(rows / 2, rows - rows / 2)].map(|half| cast_or_null(&half, to, cast));
+                [values.slice(0, rows / 2), values.slice(rows / 2, rows - rows / 2)]
+                    .map(|half| cast_or_null(&half, to, cast));
             Ok(arrow::compute::concat(&[&first?, &second?])?)
         }
     }
@@ -63,7 +79,9 @@ pub fn exported_numbers(values: &ArrayRef) -> Result<ArrayRef> {
     };
     match values.as_primitive_opt::<Decimal128Type>() {
         Some(decimals) if decimals.iter().any(|value| value == Some(DECIMAL_NAN)) => Err(unfit()),
-        None if *values.data_type() == NUMERIC => numeric::cast(values, &LEGACY_NUMERIC).map_err(|_| unfit()),
+        None if *values.data_type() == NUMERIC => {
+            numeric::cast(values, &LEGACY_NUMERIC).map_err(|_| unfit())
+        }
         _ => Ok(values.clone()),
     }
 }

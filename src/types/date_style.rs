@@ -6,7 +6,8 @@ use std::cell::Cell;
 use std::fmt;
 
 const DAY_MICROS: i64 = 86_400_000_000;
-const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+const MONTHS: [&str; 12] =
+    ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 /// From the Unix epoch on.
 const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
 
@@ -58,7 +59,11 @@ pub struct DateStyle {
 impl DateStyle {
     /// From a valid value of the setting.
     pub fn of(setting: &str) -> Self {
-        if setting == "ISO, MDY" { Self::default() } else { Self::default().with(setting).unwrap_or_default() }
+        if setting == "ISO, MDY" {
+            Self::default()
+        } else {
+            Self::default().with(setting).unwrap_or_default()
+        }
     }
 
     /// The style after SET, which keeps the part that it does not name. `None` for an unknown word or a conflict.
@@ -94,7 +99,8 @@ impl DateStyle {
         let local = zone.map_or(instant, |zone| zone.to_local(instant));
         let mut clock = vec![b' '];
         write_clock(i128::from(local.rem_euclid(DAY_MICROS)) * 1000, &mut clock);
-        let zone = zone.map(|zone| format!(" {}", zone.abbreviation_at(instant))).unwrap_or_default();
+        let zone =
+            zone.map(|zone| format!(" {}", zone.abbreviation_at(instant))).unwrap_or_default();
         self.write(local.div_euclid(DAY_MICROS), &String::from_utf8_lossy(&clock), &zone, out);
     }
 
@@ -103,12 +109,23 @@ impl DateStyle {
         let (year, month, day) = civil_from_days(days);
         let (year, era) = if year > 0 { (year, "") } else { (1 - year, " BC") };
         let has_names = self.format == DateFormat::Postgres && !clock.is_empty();
-        let month = if has_names { MONTHS[month as usize - 1].to_owned() } else { format!("{month:02}") };
+        let month =
+            if has_names { MONTHS[month as usize - 1].to_owned() } else { format!("{month:02}") };
         let day = format!("{day:02}");
-        let [first, second] = if self.order == DateOrder::Dmy || self.format == DateFormat::German { [day, month] } else { [month, day] };
+        let [first, second] = if self.order == DateOrder::Dmy || self.format == DateFormat::German {
+            [day, month]
+        } else {
+            [month, day]
+        };
         let separator = match self.format {
             _ if has_names => {
-                return put(out, format_args!("{} {first} {second}{clock} {year:04}{zone}{era}", WEEKDAYS[days.rem_euclid(7) as usize]));
+                return put(
+                    out,
+                    format_args!(
+                        "{} {first} {second}{clock} {year:04}{zone}{era}",
+                        WEEKDAYS[days.rem_euclid(7) as usize]
+                    ),
+                );
             }
             DateFormat::Iso | DateFormat::Postgres => '-',
             DateFormat::Sql => '/',
@@ -120,6 +137,11 @@ impl DateStyle {
 
 impl fmt::Display for DateStyle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, {}", ["ISO", "SQL", "Postgres", "German"][self.format as usize], ["MDY", "DMY", "YMD"][self.order as usize])
+        write!(
+            f,
+            "{}, {}",
+            ["ISO", "SQL", "Postgres", "German"][self.format as usize],
+            ["MDY", "DMY", "YMD"][self.order as usize]
+        )
     }
 }

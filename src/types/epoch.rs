@@ -9,7 +9,9 @@ const SEQUENCE_BITS: u32 = 16;
 /// One tick of the logical clock: milliseconds since the Unix epoch in the upper 48 bits, a sequence number below.
 ///
 /// All domains draw from one increasing series, so epochs of different domains compare; 0 is "before everything".
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Epoch(pub u64);
 
 impl Epoch {

@@ -44,7 +44,8 @@ impl SqlState {
         if let Some(code) = known.get(code) {
             return SqlState(code);
         }
-        let is_code = code.len() == 5 && code.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
+        let is_code =
+            code.len() == 5 && code.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
         if !is_code || known.len() == MAX_INTERNED_CODES {
             return SqlState::INTERNAL_ERROR;
         }
@@ -112,7 +113,15 @@ pub struct ErrorObject {
 impl Error {
     /// An error of the given kind and SQLSTATE.
     pub fn new(kind: ErrorKind, sqlstate: SqlState, message: impl Into<String>) -> Self {
-        Error(Box::new(ErrorInner { kind, sqlstate, message: message.into(), detail: None, hint: None, position: None, object: None }))
+        Error(Box::new(ErrorInner {
+            kind,
+            sqlstate,
+            message: message.into(),
+            detail: None,
+            hint: None,
+            position: None,
+            object: None,
+        }))
     }
 
     /// The user's statement or data are wrong.
@@ -136,7 +145,10 @@ impl Error {
             Ok(thrown) => return *thrown,
             Err(other) => other,
         };
-        let text = panic.downcast_ref::<&str>().map(|s| (*s).to_owned()).or_else(|| panic.downcast_ref::<String>().cloned());
+        let text = panic
+            .downcast_ref::<&str>()
+            .map(|s| (*s).to_owned())
+            .or_else(|| panic.downcast_ref::<String>().cloned());
         Self::internal(format!("panic: {}", text.unwrap_or_else(|| "of unknown kind".to_owned())))
     }
 
@@ -243,11 +255,19 @@ impl fmt::Debug for Error {
 impl std::error::Error for Error {}
 
 /// An error's parts, as they travel between nodes.
-type SerializedError<'a> = (ErrorKind, &'a str, &'a str, Option<&'a str>, Option<&'a str>, Option<u32>);
+type SerializedError<'a> =
+    (ErrorKind, &'a str, &'a str, Option<&'a str>, Option<&'a str>, Option<u32>);
 
 impl Serialize for Error {
     fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        let parts: SerializedError<'_> = (self.kind(), self.sqlstate().0, self.message(), self.detail(), self.hint(), self.position());
+        let parts: SerializedError<'_> = (
+            self.kind(),
+            self.sqlstate().0,
+            self.message(),
+            self.detail(),
+            self.hint(),
+            self.position(),
+        );
         parts.serialize(serializer)
     }
 }
@@ -256,7 +276,15 @@ impl<'de> Deserialize<'de> for Error {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
         let (kind, code, message, detail, hint, position) = Deserialize::deserialize(deserializer)?;
         let code: String = code;
-        Ok(Error(Box::new(ErrorInner { kind, sqlstate: SqlState::of_code(&code), message, detail, hint, position, object: None })))
+        Ok(Error(Box::new(ErrorInner {
+            kind,
+            sqlstate: SqlState::of_code(&code),
+            message,
+            detail,
+            hint,
+            position,
+            object: None,
+        })))
     }
 }
 
@@ -266,7 +294,9 @@ impl From<arrow::error::ArrowError> for Error {
         use arrow::error::ArrowError as A;
         match e {
             A::DivideByZero => Error::user(SqlState::DIVISION_BY_ZERO, "division by zero"),
-            A::ArithmeticOverflow(m) => Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value out of range").with_detail(m),
+            A::ArithmeticOverflow(m) => {
+                Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value out of range").with_detail(m)
+            }
             A::CastError(m) => Error::user(SqlState::INVALID_TEXT, m),
             A::ParseError(m) => Error::user(SqlState::INVALID_TEXT, m),
             A::InvalidArgumentError(m) => Error::internal(m),

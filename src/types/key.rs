@@ -96,10 +96,17 @@ impl KeyCodec {
         if self.fields.iter().all(|field| vector::as_arrays(&field.data_type).is_none()) {
             return decode::decode(&self.fields, keys, skipped);
         }
-        let stored: Vec<KeyField> =
-            self.fields.iter().map(|field| KeyField { data_type: stored_type(&field.data_type), ..*field }).collect();
+        let stored: Vec<KeyField> = self
+            .fields
+            .iter()
+            .map(|field| KeyField { data_type: stored_type(&field.data_type), ..*field })
+            .collect();
         let columns = decode::decode(&stored, keys, skipped)?;
-        columns.iter().zip(&self.fields).map(|(column, field)| Ok(arrow::compute::cast(column, &field.data_type)?)).collect()
+        columns
+            .iter()
+            .zip(&self.fields)
+            .map(|(column, field)| Ok(arrow::compute::cast(column, &field.data_type)?))
+            .collect()
     }
 
     /// The columns as they are encoded.
@@ -118,14 +125,25 @@ impl KeyCodec {
 
     fn check(&self, columns: &[ArrayRef], rows: usize) -> Result<()> {
         if columns.len() > self.fields.len() {
-            return Err(Error::internal(format!("{} columns for a key of {}", columns.len(), self.fields.len())));
+            return Err(Error::internal(format!(
+                "{} columns for a key of {}",
+                columns.len(),
+                self.fields.len()
+            )));
         }
         for (field, column) in self.fields.iter().zip(columns) {
             if column.len() != rows {
-                return Err(Error::internal(format!("a key column has {} rows of {rows}", column.len())));
+                return Err(Error::internal(format!(
+                    "a key column has {} rows of {rows}",
+                    column.len()
+                )));
             }
             if !is_compatible(&field.data_type, column.data_type()) {
-                return Err(Error::internal(format!("key column of type {} got {}", field.data_type, column.data_type())));
+                return Err(Error::internal(format!(
+                    "key column of type {} got {}",
+                    field.data_type,
+                    column.data_type()
+                )));
             }
         }
         Ok(())
@@ -133,7 +151,10 @@ impl KeyCodec {
 }
 
 fn unsupported(of: &DataType) -> Error {
-    Error::user(SqlState::FEATURE_NOT_SUPPORTED, format!("a column of type {} cannot be part of a key", crate::sql_types::sql_name(of)))
+    Error::user(
+        SqlState::FEATURE_NOT_SUPPORTED,
+        format!("a column of type {} cannot be part of a key", crate::sql_types::sql_name(of)),
+    )
 }
 
 /// A vector has the key bytes of a `real[]`.
@@ -147,7 +168,10 @@ pub(crate) fn without_vectors(columns: &[ArrayRef]) -> Result<Cow<'_, [ArrayRef]
     if columns.iter().all(|column| !column.data_type().is_nested()) {
         return Ok(Cow::Borrowed(columns));
     }
-    columns.iter().map(|column| Ok(arrow::compute::cast(column, &stored_type(column.data_type()))?)).collect()
+    columns
+        .iter()
+        .map(|column| Ok(arrow::compute::cast(column, &stored_type(column.data_type()))?))
+        .collect()
 }
 
 /// The smallest byte string that is larger than every string that starts with `prefix`; `None` if there is none.
@@ -169,14 +193,26 @@ pub fn is_supported(data_type: &DataType) -> bool {
     use DataType as T;
     match data_type {
         T::Null | T::Boolean => true,
-        T::Int8 | T::Int16 | T::Int32 | T::Int64 | T::UInt8 | T::UInt16 | T::UInt32 | T::UInt64 => true,
+        T::Int8 | T::Int16 | T::Int32 | T::Int64 | T::UInt8 | T::UInt16 | T::UInt32 | T::UInt64 => {
+            true
+        }
         T::Float32 | T::Float64 => true,
         T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) => true,
-        T::Date32 | T::Date64 | T::Time32(_) | T::Time64(_) | T::Timestamp(..) | T::Duration(_) => true,
+        T::Date32 | T::Date64 | T::Time32(_) | T::Time64(_) | T::Timestamp(..) | T::Duration(_) => {
+            true
+        }
         T::Interval(IntervalUnit::MonthDayNano) => true,
-        T::Utf8 | T::LargeUtf8 | T::Utf8View | T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_) => true,
+        T::Utf8
+        | T::LargeUtf8
+        | T::Utf8View
+        | T::Binary
+        | T::LargeBinary
+        | T::BinaryView
+        | T::FixedSizeBinary(_) => true,
         T::List(element) => is_supported(element.data_type()),
-        T::Struct(fields) => !fields.is_empty() && fields.iter().all(|f| is_supported(f.data_type())),
+        T::Struct(fields) => {
+            !fields.is_empty() && fields.iter().all(|f| is_supported(f.data_type()))
+        }
         other => vector::is_vector(other),
     }
 }
@@ -187,9 +223,15 @@ fn is_compatible(declared: &DataType, actual: &DataType) -> bool {
     match (declared, actual) {
         (T::Timestamp(a, _), T::Timestamp(b, _)) => a == b,
         (T::Utf8 | T::LargeUtf8 | T::Utf8View, T::Utf8 | T::LargeUtf8 | T::Utf8View) => true,
-        (T::Binary | T::LargeBinary | T::BinaryView, T::Binary | T::LargeBinary | T::BinaryView) => true,
+        (
+            T::Binary | T::LargeBinary | T::BinaryView,
+            T::Binary | T::LargeBinary | T::BinaryView,
+        ) => true,
         (T::List(a), T::List(b)) => is_compatible(a.data_type(), b.data_type()),
-        (T::Struct(a), T::Struct(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_compatible(a.data_type(), b.data_type())),
+        (T::Struct(a), T::Struct(b)) => {
+            a.len() == b.len()
+                && a.iter().zip(b).all(|(a, b)| is_compatible(a.data_type(), b.data_type()))
+        }
         // The scale is part of the meaning of a decimal's integer, the precision is not.
         (T::Decimal32(_, a), T::Decimal32(_, b))
         | (T::Decimal64(_, a), T::Decimal64(_, b))
@@ -202,14 +244,22 @@ fn is_compatible(declared: &DataType, actual: &DataType) -> bool {
 /// The byte positions in which values of one width differ. There is at least one value, and it is not empty.
 pub fn varying_bytes(values: &[u8], width: usize) -> Vec<usize> {
     if let (words @ [first, ..], 8) = (values.as_chunks::<8>().0, width) {
-        let differences = words.iter().fold(0, |all, word| all | u64::from_le_bytes(*word) ^ u64::from_le_bytes(*first));
+        let differences = words
+            .iter()
+            .fold(0, |all, word| all | u64::from_le_bytes(*word) ^ u64::from_le_bytes(*first));
         return (0..width).filter(|at| differences.to_le_bytes()[*at] != 0).collect();
     }
     // Whole tiles compile to vector instructions, whatever the width is.
     let tile = values[..width].repeat(128usize.div_ceil(width).min(values.len() / width));
     let mut differences = vec![0u8; tile.len()];
     for part in values.chunks(tile.len()) {
-        differences.iter_mut().zip(part).zip(&tile).for_each(|((difference, a), b)| *difference |= a ^ b);
+        differences
+            .iter_mut()
+            .zip(part)
+            .zip(&tile)
+            .for_each(|((difference, a), b)| *difference |= a ^ b);
     }
-    (0..width).filter(|at| differences[*at..].iter().step_by(width).any(|difference| *difference != 0)).collect()
+    (0..width)
+        .filter(|at| differences[*at..].iter().step_by(width).any(|difference| *difference != 0))
+        .collect()
 }

@@ -37,7 +37,9 @@ pub mod wire_column;
 pub use chunk::Chunk;
 pub use epoch::Epoch;
 pub use error::{Error, ErrorKind, ErrorObject, Result, SqlState};
-pub use ids::{DomainId, EdgeId, FragmentId, JobId, NodeId, ObjectId, OperatorId, ShardId, TableId};
+pub use ids::{
+    DomainId, EdgeId, FragmentId, JobId, NodeId, ObjectId, OperatorId, ShardId, TableId,
+};
 pub use key::{KeyCodec, KeyField, KeyRange, TableKeyCodec};
 pub use sql_types::SqlType;
 pub use vnode::{VNODE_COUNT, VNode};

@@ -18,8 +18,11 @@ pub fn fields(key: DataType, value: DataType) -> Fields {
 /// The type of a map.
 pub fn of(key: DataType, value: DataType) -> Result<DataType> {
     if key != DataType::Utf8 && !key.is_integer() {
-        return Err(Error::unsupported(format!("map keys of type {} are not supported", crate::sql_types::sql_name(&key)))
-            .with_hint("Use text or an integer type."));
+        return Err(Error::unsupported(format!(
+            "map keys of type {} are not supported",
+            crate::sql_types::sql_name(&key)
+        ))
+        .with_hint("Use text or an integer type."));
     }
     Ok(DataType::new_list(DataType::Struct(fields(key, value)), true))
 }
@@ -28,7 +31,8 @@ pub fn of(key: DataType, value: DataType) -> Result<DataType> {
 pub fn parts(data_type: &DataType) -> Option<[&DataType; 2]> {
     let DataType::List(pair) = data_type else { return None };
     let DataType::Struct(fields) = pair.data_type() else { return None };
-    (fields.len() == 2 && fields[0].name() == KEY).then(|| [fields[0].data_type(), fields[1].data_type()])
+    (fields.len() == 2 && fields[0].name() == KEY)
+        .then(|| [fields[0].data_type(), fields[1].data_type()])
 }
 
 /// Sorts each list of pairs. A repeated key is an error unless `last_wins`.
@@ -38,20 +42,29 @@ pub fn sorted(maps: &ListArray, last_wins: bool) -> Result<ArrayRef> {
     let compare = make_comparator(keys, keys, SortOptions::default())?;
     let (mut picked, mut lengths) = (Vec::new(), Vec::new());
     for (row, ends) in offsets.windows(2).enumerate() {
-        let mut order: Vec<usize> = (ends[0] as usize..ends[1] as usize).rev().filter(|_| maps.is_valid(row)).collect();
+        let mut order: Vec<usize> =
+            (ends[0] as usize..ends[1] as usize).rev().filter(|_| maps.is_valid(row)).collect();
         if order.iter().any(|at| keys.is_null(*at) || pairs.is_null(*at)) {
             return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "map keys must not be NULL"));
         }
         order.sort_by(|a, b| compare(*a, *b));
-        if let Some(twice) = order.windows(2).find(|pair| !last_wins && compare(pair[0], pair[1]).is_eq()) {
-            let message = format!("map keys must be unique: \"{}\"", TextColumn::new(keys).text(twice[0]));
+        if let Some(twice) =
+            order.windows(2).find(|pair| !last_wins && compare(pair[0], pair[1]).is_eq())
+        {
+            let message =
+                format!("map keys must be unique: \"{}\"", TextColumn::new(keys).text(twice[0]));
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
         }
         order.dedup_by(|a, b| compare(*a, *b).is_eq());
         lengths.push(order.len());
         picked.extend(order.into_iter().map(|at| at as u32));
     }
-    Ok(Arc::new(ListArray::try_new(field, OffsetBuffer::from_lengths(lengths), take(&pairs, &UInt32Array::from(picked), None)?, nulls)?))
+    Ok(Arc::new(ListArray::try_new(
+        field,
+        OffsetBuffer::from_lengths(lengths),
+        take(&pairs, &UInt32Array::from(picked), None)?,
+        nulls,
+    )?))
 }
 
 /// `{a:1,b:2}` with a comma for the first colon of each pair, so that it reads as an array of alternating keys and values.

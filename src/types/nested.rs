@@ -31,18 +31,38 @@ pub fn map_leaf_types(of: &DataType, change: &dyn Fn(&DataType) -> DataType) -> 
 }
 
 /// A column with other leaves. `change` does not see the elements outside a slice.
-pub fn map_leaves(values: &ArrayRef, change: &dyn Fn(&ArrayRef) -> Result<ArrayRef>) -> Result<ArrayRef> {
+pub fn map_leaves(
+    values: &ArrayRef,
+    change: &dyn Fn(&ArrayRef) -> Result<ArrayRef>,
+) -> Result<ArrayRef> {
     let nulls = values.nulls().cloned();
     match values.data_type() {
         DataType::List(element) => {
             let lists = values.as_list::<i32>();
             let offsets = OffsetBuffer::<i32>::from_lengths(lists.offsets().lengths());
-            let elements = map_leaves(&lists.values().slice(lists.offsets()[0] as usize, offsets[lists.len()] as usize), change)?;
-            Ok(Arc::new(ListArray::try_new(retyped(element, elements.data_type()), offsets, elements, nulls)?))
+            let elements = map_leaves(
+                &lists.values().slice(lists.offsets()[0] as usize, offsets[lists.len()] as usize),
+                change,
+            )?;
+            Ok(Arc::new(ListArray::try_new(
+                retyped(element, elements.data_type()),
+                offsets,
+                elements,
+                nulls,
+            )?))
         }
         DataType::Struct(fields) if !fields.is_empty() => {
-            let columns = values.as_struct().columns().iter().map(|column| map_leaves(column, change)).collect::<Result<Vec<_>>>()?;
-            let fields = fields.iter().zip(&columns).map(|(field, column)| retyped(field, column.data_type())).collect();
+            let columns = values
+                .as_struct()
+                .columns()
+                .iter()
+                .map(|column| map_leaves(column, change))
+                .collect::<Result<Vec<_>>>()?;
+            let fields = fields
+                .iter()
+                .zip(&columns)
+                .map(|(field, column)| retyped(field, column.data_type()))
+                .collect();
             Ok(Arc::new(StructArray::try_new(fields, columns, nulls)?))
         }
         _ => change(values),

@@ -39,7 +39,11 @@ impl InetValue {
     /// Reads stored bytes.
     pub fn decode(bytes: &[u8]) -> InetValue {
         let address = if bytes.len() == INET_BYTES as usize { &bytes[18..] } else { &bytes[1..17] };
-        InetValue { width: if bytes[0] == 4 { 32 } else { 128 }, address: number(address), prefix: bytes[17] }
+        InetValue {
+            width: if bytes[0] == 4 { 32 } else { 128 },
+            address: number(address),
+            prefix: bytes[17],
+        }
     }
 
     /// The stored bytes of an `inet`, which start with those of its `cidr`.
@@ -53,7 +57,11 @@ impl InetValue {
 
     /// Reads PostgreSQL's binary format.
     pub fn from_wire(bytes: &[u8]) -> Option<InetValue> {
-        let ([2, prefix, _, length @ 4, address @ ..] | [3, prefix, _, length @ 16, address @ ..]) = bytes else { return None };
+        let ([2, prefix, _, length @ 4, address @ ..] | [3, prefix, _, length @ 16, address @ ..]) =
+            bytes
+        else {
+            return None;
+        };
         let is_valid = address.len() == usize::from(*length) && *prefix <= length * 8;
         is_valid.then(|| InetValue { width: length * 8, address: number(address), prefix: *prefix })
     }
@@ -84,21 +92,28 @@ impl InetValue {
         match (self.width, self.address) {
             (32, address) => Ipv4Addr::from(address as u32).to_string(),
             // An IPv4-compatible address.
-            (_, address @ 0x1_0000..=0xffff_ffff) => format!("::{}", Ipv4Addr::from(address as u32)),
+            (_, address @ 0x1_0000..=0xffff_ffff) => {
+                format!("::{}", Ipv4Addr::from(address as u32))
+            }
             (_, address) => Ipv6Addr::from(address).to_string(),
         }
     }
 
     /// The prefix of a single address is left out unless `always_prefix`.
     pub fn text(self, always_prefix: bool) -> String {
-        if always_prefix || self.prefix < self.width { format!("{}/{}", self.host(), self.prefix) } else { self.host() }
+        if always_prefix || self.prefix < self.width {
+            format!("{}/{}", self.host(), self.prefix)
+        } else {
+            self.host()
+        }
     }
 
     /// Parses a value of one of the two types.
     pub fn parse(text: &str, data_type: &DataType) -> Result<InetValue> {
         let value = parse(text, *data_type == CIDR).ok_or_else(|| invalid(data_type, text))?;
         if *data_type == CIDR && value != value.network() {
-            let error = Error::user(SqlState::INVALID_TEXT, format!("invalid cidr value: \"{text}\""));
+            let error =
+                Error::user(SqlState::INVALID_TEXT, format!("invalid cidr value: \"{text}\""));
             return Err(error.with_detail("Value has bits set to right of mask."));
         }
         Ok(value)
@@ -111,9 +126,15 @@ fn number(bytes: &[u8]) -> u128 {
 
 fn parse(text: &str, is_cidr: bool) -> Option<InetValue> {
     let byte = |digits: &str| digits.parse::<u8>().ok().filter(|_| !digits.starts_with('+'));
-    let (address, prefix) = text.split_once('/').map_or(Some((text, None)), |(address, prefix)| Some((address, Some(byte(prefix)?))))?;
+    let (address, prefix) = text
+        .split_once('/')
+        .map_or(Some((text, None)), |(address, prefix)| Some((address, Some(byte(prefix)?))))?;
     if let Ok(address) = address.parse::<Ipv6Addr>() {
-        return (prefix <= Some(128)).then(|| InetValue { width: 128, address: address.into(), prefix: prefix.unwrap_or(128) });
+        return (prefix <= Some(128)).then(|| InetValue {
+            width: 128,
+            address: address.into(),
+            prefix: prefix.unwrap_or(128),
+        });
     }
     let octets = address.splitn(4, '.').map(byte).collect::<Option<Vec<u8>>>()?;
     let given = 8 * octets.len() as u8;
@@ -126,13 +147,23 @@ fn parse(text: &str, is_cidr: bool) -> Option<InetValue> {
         240.. => 32,
         _ => given,
     });
-    (prefix <= 32 && (is_cidr || prefix < given + 8)).then(|| InetValue { width: 32, address: number(&octets) << (32 - given), prefix })
+    (prefix <= 32 && (is_cidr || prefix < given + 8)).then(|| InetValue {
+        width: 32,
+        address: number(&octets) << (32 - given),
+        prefix,
+    })
 }
 
 /// A column of one of the two types.
 pub fn column(values: Vec<Option<InetValue>>, data_type: &DataType) -> ArrayRef {
     let width = if *data_type == CIDR { CIDR_BYTES } else { INET_BYTES };
-    let stored = |value: &Option<InetValue>| value.map_or([0; INET_BYTES as usize], InetValue::encode).into_iter().take(width as usize);
+    let stored = |value: &Option<InetValue>| {
+        value.map_or([0; INET_BYTES as usize], InetValue::encode).into_iter().take(width as usize)
+    };
     let bytes: Vec<u8> = values.iter().flat_map(stored).collect();
-    Arc::new(FixedSizeBinaryArray::new(width, bytes.into(), Some(values.iter().map(Option::is_some).collect())))
+    Arc::new(FixedSizeBinaryArray::new(
+        width,
+        bytes.into(),
+        Some(values.iter().map(Option::is_some).collect()),
+    ))
 }

@@ -7,7 +7,9 @@ use crate::sql_types::{NUMERIC, sql_name};
 use crate::value_parse::parse_column;
 use crate::value_text::{TextColumn, quote};
 use crate::{Error, Result, SqlState};
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int16Array, Int64Array, StructArray};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int16Array, Int64Array, StructArray,
+};
 use arrow::compute::{cast, nullif};
 use arrow::datatypes::{DataType, Field, Fields, Int16Type, Int64Type};
 use std::sync::Arc;
@@ -29,13 +31,20 @@ pub enum RangeShape {
 
 fn fields(element: &DataType) -> Fields {
     let types = [&DataType::Int16, element, &DataType::Boolean, element, &DataType::Boolean];
-    FIELD_NAMES.into_iter().zip(types).map(|(name, of)| Field::new(name, of.clone(), true)).collect()
+    FIELD_NAMES
+        .into_iter()
+        .zip(types)
+        .map(|(name, of)| Field::new(name, of.clone(), true))
+        .collect()
 }
 
 /// The range type over an element type, if there is one.
 pub fn of(element: &DataType) -> Option<DataType> {
-    matches!(*element, DataType::Int32 | DataType::Int64 | NUMERIC | DataType::Date32 | DataType::Timestamp(..))
-        .then(|| DataType::Struct(fields(element)))
+    matches!(
+        *element,
+        DataType::Int32 | DataType::Int64 | NUMERIC | DataType::Date32 | DataType::Timestamp(..)
+    )
+    .then(|| DataType::Struct(fields(element)))
 }
 
 /// The element type of a range type.
@@ -58,24 +67,36 @@ pub fn bounds(ranges: &StructArray) -> [&ArrayRef; 2] {
 pub fn shape(ranges: &StructArray, row: usize) -> Option<RangeShape> {
     let flag = |at: usize| ranges.column(at).as_boolean().value(row);
     let is_empty = ranges.column(0).as_primitive::<Int16Type>().value(row) == EMPTY;
-    ranges.is_valid(row).then(|| if is_empty { RangeShape::Empty } else { RangeShape::Bounds([!flag(2), flag(4)]) })
+    ranges
+        .is_valid(row)
+        .then(|| if is_empty { RangeShape::Empty } else { RangeShape::Bounds([!flag(2), flag(4)]) })
 }
 
 /// The first byte of PostgreSQL's binary form. From its lowest bit: empty, each bound inclusive, each bound missing.
 pub fn wire_flags(ranges: &StructArray, row: usize) -> u8 {
     let Some(RangeShape::Bounds(includes)) = shape(ranges, row) else { return 1 };
-    includes.into_iter().chain(bounds(ranges).map(|bounds| bounds.is_null(row))).zip(1..).map(|(flag, bit)| u8::from(flag) << bit).sum()
+    includes
+        .into_iter()
+        .chain(bounds(ranges).map(|bounds| bounds.is_null(row)))
+        .zip(1..)
+        .map(|(flag, bit)| u8::from(flag) << bit)
+        .sum()
 }
 
 /// The shape, and whether each bound follows.
 pub fn from_wire_flags(flags: u8) -> (RangeShape, [bool; 2]) {
     let has = |bit: u8| flags >> bit & 1 == 1;
-    if has(0) { (RangeShape::Empty, [false; 2]) } else { (RangeShape::Bounds([has(1), has(2)]), [!has(3), !has(4)]) }
+    if has(0) {
+        (RangeShape::Empty, [false; 2])
+    } else {
+        (RangeShape::Bounds([has(1), has(2)]), [!has(3), !has(4)])
+    }
 }
 
 /// Bytes that order as the elements do.
 pub fn element_keys(values: &ArrayRef) -> Result<BinaryArray> {
-    KeyCodec::new(vec![KeyField::canonical(values.data_type().clone())])?.encode(std::slice::from_ref(values), values.len())
+    KeyCodec::new(vec![KeyField::canonical(values.data_type().clone())])?
+        .encode(std::slice::from_ref(values), values.len())
 }
 
 /// Ranges from their bounds, in their normal form.
@@ -85,8 +106,12 @@ pub fn column(mut bounds: [ArrayRef; 2], mut shapes: Vec<Option<RangeShape>>) ->
         bounds = [half_open(&bounds[0], 0, &mut shapes)?, half_open(&bounds[1], 1, &mut shapes)?];
         check_bounds(&bounds, &mut shapes)?;
     }
-    let flags = |test: &dyn Fn(RangeShape) -> bool| shapes.iter().map(|shape| shape.map(test)).collect::<BooleanArray>();
-    let has_none = BooleanArray::from(Vec::from_iter(shapes.iter().map(|shape| !matches!(shape, Some(RangeShape::Bounds(_))))));
+    let flags = |test: &dyn Fn(RangeShape) -> bool| {
+        shapes.iter().map(|shape| shape.map(test)).collect::<BooleanArray>()
+    };
+    let has_none = BooleanArray::from(Vec::from_iter(
+        shapes.iter().map(|shape| !matches!(shape, Some(RangeShape::Bounds(_)))),
+    ));
     let start = |(row, shape): (usize, &Option<RangeShape>)| match (*shape)? {
         RangeShape::Empty => Some(EMPTY),
         RangeShape::Bounds(_) => Some(if bounds[0].is_null(row) { UNBOUNDED } else { BOUNDED }),
@@ -110,7 +135,10 @@ fn check_bounds(bounds: &[ArrayRef; 2], shapes: &mut [Option<RangeShape>]) -> Re
         if bounds.iter().any(|bound| bound.is_null(row)) {
             *includes = [0, 1].map(|side| includes[side] && bounds[side].is_valid(row));
         } else if lower.value(row) > upper.value(row) {
-            return Err(Error::user(SqlState::DATA_EXCEPTION, "range lower bound must be less than or equal to range upper bound"));
+            return Err(Error::user(
+                SqlState::DATA_EXCEPTION,
+                "range lower bound must be less than or equal to range upper bound",
+            ));
         } else if lower.value(row) == upper.value(row) && includes.contains(&false) {
             *shape = Some(RangeShape::Empty);
         }
@@ -119,25 +147,41 @@ fn check_bounds(bounds: &[ArrayRef; 2], shapes: &mut [Option<RangeShape>]) -> Re
 }
 
 /// Moves exclusive lower bounds, or inclusive upper ones, to the next value.
-fn half_open(bounds: &ArrayRef, side: usize, shapes: &mut [Option<RangeShape>]) -> Result<ArrayRef> {
+fn half_open(
+    bounds: &ArrayRef,
+    side: usize,
+    shapes: &mut [Option<RangeShape>],
+) -> Result<ArrayRef> {
     let of = bounds.data_type();
     let largest = if *of == DataType::Int64 { i64::MAX } else { i32::MAX.into() };
     let is_infinite = |value: i64| *of == DataType::Date32 && value.abs() >= largest;
     let step = |(value, shape): (Option<i64>, &mut Option<RangeShape>)| match (value, shape) {
-        (Some(value), Some(RangeShape::Bounds(includes))) if includes[side] == (side == 1) && !is_infinite(value) => {
+        (Some(value), Some(RangeShape::Bounds(includes)))
+            if includes[side] == (side == 1) && !is_infinite(value) =>
+        {
             includes[side] = side == 0;
-            (value < largest)
-                .then(|| Some(value + 1))
-                .ok_or_else(|| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("{} out of range", sql_name(of))))
+            (value < largest).then(|| Some(value + 1)).ok_or_else(|| {
+                Error::user(
+                    SqlState::NUMERIC_OUT_OF_RANGE,
+                    format!("{} out of range", sql_name(of)),
+                )
+            })
         }
         _ => Ok(value),
     };
-    let moved = cast(bounds, &DataType::Int64)?.as_primitive::<Int64Type>().iter().zip(shapes).map(step).collect::<Result<Int64Array>>()?;
+    let moved = cast(bounds, &DataType::Int64)?
+        .as_primitive::<Int64Type>()
+        .iter()
+        .zip(shapes)
+        .map(step)
+        .collect::<Result<Int64Array>>()?;
     Ok(cast(&moved, of)?)
 }
 
 pub(crate) fn write(ranges: &StructArray, texts: &[TextColumn<'_>], row: usize, out: &mut Vec<u8>) {
-    let Some(RangeShape::Bounds(includes)) = shape(ranges, row) else { return out.extend_from_slice(b"empty") };
+    let Some(RangeShape::Bounds(includes)) = shape(ranges, row) else {
+        return out.extend_from_slice(b"empty");
+    };
     for (side, before) in [if includes[0] { b'[' } else { b'(' }, b','].into_iter().enumerate() {
         out.push(before);
         let start = out.len();
@@ -166,16 +210,29 @@ fn split(text: &str) -> Option<(RangeShape, [Option<String>; 2])> {
                 is_quoted = !is_quoted;
                 bounds[side].get_or_insert_default();
             }
-            _ => bounds[side].get_or_insert_default().push(if next == '\\' { chars.next()? } else { next }),
+            _ => bounds[side].get_or_insert_default().push(if next == '\\' {
+                chars.next()?
+            } else {
+                next
+            }),
         }
     }
-    (side == 1 && !is_quoted).then_some((RangeShape::Bounds([text.starts_with('['), text.ends_with(']')]), bounds))
+    (side == 1 && !is_quoted)
+        .then_some((RangeShape::Bounds([text.starts_with('['), text.ends_with(']')]), bounds))
 }
 
 pub(crate) fn parse(element: &DataType, texts: &[Option<&str>]) -> Result<ArrayRef> {
-    let parts =
-        |text: &str| split(text.trim()).ok_or_else(|| Error::user(SqlState::INVALID_TEXT, format!("malformed range literal: \"{text}\"")));
+    let parts = |text: &str| {
+        split(text.trim()).ok_or_else(|| {
+            Error::user(SqlState::INVALID_TEXT, format!("malformed range literal: \"{text}\""))
+        })
+    };
     let rows = texts.iter().map(|text| text.map(parts).transpose()).collect::<Result<Vec<_>>>()?;
-    let bounds = |side: usize| parse_column(element, &Vec::from_iter(rows.iter().map(|row| row.as_ref()?.1[side].as_deref())));
+    let bounds = |side: usize| {
+        parse_column(
+            element,
+            &Vec::from_iter(rows.iter().map(|row| row.as_ref()?.1[side].as_deref())),
+        )
+    };
     column([bounds(0)?, bounds(1)?], rows.iter().map(|row| Some(row.as_ref()?.0)).collect())
 }

@@ -64,27 +64,39 @@ pub enum Zone {
 }
 
 fn abbreviation(lower: &str) -> Option<Zone> {
-    static ALL: LazyLock<HashMap<&str, i32>> =
-        LazyLock::new(|| ABBREVIATIONS.iter().flat_map(|(minutes, names)| names.split(' ').map(|name| (name, *minutes))).collect());
+    static ALL: LazyLock<HashMap<&str, i32>> = LazyLock::new(|| {
+        ABBREVIATIONS
+            .iter()
+            .flat_map(|(minutes, names)| names.split(' ').map(|name| (name, *minutes)))
+            .collect()
+    });
     ALL.get(lower).map(|minutes| Zone::Fixed(minutes * 60))
 }
 
 fn iana(lower: &str) -> Option<Tz> {
-    static ALL: LazyLock<HashMap<String, Tz>> = LazyLock::new(|| TZ_VARIANTS.iter().map(|z| (z.name().to_lowercase(), *z)).collect());
+    static ALL: LazyLock<HashMap<String, Tz>> =
+        LazyLock::new(|| TZ_VARIANTS.iter().map(|z| (z.name().to_lowercase(), *z)).collect());
     ALL.get(lower).copied()
 }
 
 /// Seconds of `[+-]H[:MM[:SS]]`.
 pub(crate) fn offset_seconds(text: &str) -> Option<i32> {
     let mut parts = text.strip_prefix(['+', '-']).unwrap_or(text).split(':');
-    let mut next = |limit: u8| parts.next().map_or(Some(0), |part| part.parse::<u8>().ok().filter(|n| *n < limit).map(i32::from));
+    let mut next = |limit: u8| {
+        parts
+            .next()
+            .map_or(Some(0), |part| part.parse::<u8>().ok().filter(|n| *n < limit).map(i32::from))
+    };
     let seconds = next(168)? * 3600 + next(60)? * 60 + next(60)?;
     parts.next().is_none().then_some(if text.starts_with('-') { -seconds } else { seconds })
 }
 
 /// `UTC+3`, `<-03>3` and `+3` all lie west of Greenwich.
 fn posix(text: &str) -> Option<Zone> {
-    let offset = text.split_once('>').map_or_else(|| text.trim_start_matches(|c: char| c.is_ascii_alphabetic()), |(_, rest)| rest);
+    let offset = text.split_once('>').map_or_else(
+        || text.trim_start_matches(|c: char| c.is_ascii_alphabetic()),
+        |(_, rest)| rest,
+    );
     offset_seconds(offset).map(|west| Zone::Fixed(-west))
 }
 
@@ -110,17 +122,25 @@ pub fn setting(value: &str) -> Option<String> {
 
 /// The name by which [`Zone::named`] finds the zone of a `timezone` setting; `None`: it is UTC.
 pub fn label(setting: &str) -> Option<Arc<str>> {
-    if matches!(setting, "UTC" | "Etc/UTC" | "Etc/GMT") || Zone::named(setting).is_ok_and(|zone| zone == Zone::UTC && setting != "WET") {
+    if matches!(setting, "UTC" | "Etc/UTC" | "Etc/GMT")
+        || Zone::named(setting).is_ok_and(|zone| zone == Zone::UTC && setting != "WET")
+    {
         return None;
     }
     // As a setting, CET has daylight saving time; as an abbreviation it has none.
     let lower = setting.to_lowercase();
-    Some(if abbreviation(&lower).and(iana(&lower)).is_some() { format!(":{setting}").into() } else { setting.into() })
+    Some(if abbreviation(&lower).and(iana(&lower)).is_some() {
+        format!(":{setting}").into()
+    } else {
+        setting.into()
+    })
 }
 
 /// The type with every `timestamptz` in it labelled with a zone.
 pub fn labelled(data_type: &DataType, zone: &Arc<str>) -> DataType {
-    let field = |field: &FieldRef| Arc::new(Field::clone(field).with_data_type(labelled(field.data_type(), zone)));
+    let field = |field: &FieldRef| {
+        Arc::new(Field::clone(field).with_data_type(labelled(field.data_type(), zone)))
+    };
     match data_type {
         DataType::Timestamp(unit, Some(_)) => DataType::Timestamp(*unit, Some(zone.clone())),
         DataType::List(element) => DataType::List(field(element)),
@@ -139,15 +159,24 @@ impl Zone {
             return Ok(Zone::UTC);
         }
         let lower = name.to_lowercase();
-        let found = abbreviation(&lower).or_else(|| iana(lower.trim_start_matches(':')).map(Zone::Named)).or_else(|| posix(&lower));
-        found.ok_or_else(|| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("time zone \"{name}\" not recognized")))
+        let found = abbreviation(&lower)
+            .or_else(|| iana(lower.trim_start_matches(':')).map(Zone::Named))
+            .or_else(|| posix(&lower));
+        found.ok_or_else(|| {
+            Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("time zone \"{name}\" not recognized"),
+            )
+        })
     }
 
     /// Seconds east of Greenwich at an instant, given in microseconds since the Unix epoch.
     pub fn offset_at(self, instant: i64) -> i32 {
         match (self, calendar_time(instant)) {
             (Zone::Fixed(seconds), _) => seconds,
-            (Zone::Named(zone), Some(time)) => zone.offset_from_utc_datetime(&time.naive_utc()).fix().local_minus_utc(),
+            (Zone::Named(zone), Some(time)) => {
+                zone.offset_from_utc_datetime(&time.naive_utc()).fix().local_minus_utc()
+            }
             (Zone::Named(_), None) => 0,
         }
     }
@@ -156,7 +185,9 @@ impl Zone {
     pub fn abbreviation_at(self, instant: i64) -> String {
         match (self, calendar_time(instant)) {
             (Zone::Fixed(0), _) => "UTC".into(),
-            (Zone::Named(zone), Some(time)) => zone.offset_from_utc_datetime(&time.naive_utc()).to_string(),
+            (Zone::Named(zone), Some(time)) => {
+                zone.offset_from_utc_datetime(&time.naive_utc()).to_string()
+            }
             _ => offset_text(self.offset_at(instant)),
         }
     }
@@ -173,7 +204,9 @@ impl Zone {
         };
         let offset = match zone.offset_from_local_datetime(&time.naive_utc()) {
             LocalResult::Single(offset) | LocalResult::Ambiguous(_, offset) => offset,
-            LocalResult::None => zone.offset_from_utc_datetime(&(time.naive_utc() - TimeDelta::days(1))),
+            LocalResult::None => {
+                zone.offset_from_utc_datetime(&(time.naive_utc() - TimeDelta::days(1)))
+            }
         };
         shifted(local, -offset.fix().local_minus_utc())
     }
@@ -187,5 +220,9 @@ fn calendar_time(micros: i64) -> Option<DateTime<Utc>> {
 }
 
 fn shifted(micros: i64, seconds: i32) -> i64 {
-    if matches!(micros, i64::MIN | i64::MAX) { micros } else { micros.saturating_add(i64::from(seconds) * SECOND) }
+    if matches!(micros, i64::MIN | i64::MAX) {
+        micros
+    } else {
+        micros.saturating_add(i64::from(seconds) * SECOND)
+    }
 }

@@ -64,7 +64,9 @@ impl ZonedTime {
     }
 
     pub fn from_wire(bytes: &[u8]) -> Option<Self> {
-        let (micros, west) = split(bytes).filter(|(micros, west)| (0..=DAY).contains(micros) && west.unsigned_abs() < OFFSET_LIMIT)?;
+        let (micros, west) = split(bytes).filter(|(micros, west)| {
+            (0..=DAY).contains(micros) && west.unsigned_abs() < OFFSET_LIMIT
+        })?;
         Some(ZonedTime { micros, offset: -west })
     }
 

@@ -20,8 +20,10 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
     use DataType as T;
     macro_rules! primitive {
         ($t:ty, $parse:expr) => {{
-            let values = texts.iter().map(|t| t.map($parse).transpose()).collect::<Result<Vec<_>>>()?;
-            Arc::new(PrimitiveArray::<$t>::from_iter(values).with_data_type(data_type.clone())) as ArrayRef
+            let values =
+                texts.iter().map(|t| t.map($parse).transpose()).collect::<Result<Vec<_>>>()?;
+            Arc::new(PrimitiveArray::<$t>::from_iter(values).with_data_type(data_type.clone()))
+                as ArrayRef
         }};
     }
     Ok(match data_type {
@@ -33,7 +35,8 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
         }
         T::LargeUtf8 => Arc::new(LargeStringArray::from_iter(texts.iter().copied())),
         T::Boolean => {
-            let values = texts.iter().map(|t| t.map(parse_bool).transpose()).collect::<Result<Vec<_>>>()?;
+            let values =
+                texts.iter().map(|t| t.map(parse_bool).transpose()).collect::<Result<Vec<_>>>()?;
             Arc::new(BooleanArray::from(values))
         }
         T::Int8 => primitive!(Int8Type, |t| parse_int(data_type, t)),
@@ -46,26 +49,45 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
         T::UInt64 => primitive!(UInt64Type, |t| parse_int(data_type, t)),
         T::Float32 => primitive!(Float32Type, |t| parse_float(data_type, t).and_then(|v| {
             let narrow = v as f32;
-            if narrow.is_infinite() && v.is_finite() { Err(out_of_range(data_type, t)) } else { Ok(narrow) }
+            if narrow.is_infinite() && v.is_finite() {
+                Err(out_of_range(data_type, t))
+            } else {
+                Ok(narrow)
+            }
         })),
         T::Float64 => primitive!(Float64Type, |t| parse_float(data_type, t)),
         T::Date32 => primitive!(Date32Type, |t| parse_date(data_type, t)),
-        T::Time64(TimeUnit::Microsecond) => primitive!(Time64MicrosecondType, |t| parse_time(data_type, t)),
+        T::Time64(TimeUnit::Microsecond) => {
+            primitive!(Time64MicrosecondType, |t| parse_time(data_type, t))
+        }
         T::Timestamp(TimeUnit::Microsecond, zone) => {
             let zone = zone.as_deref().map(crate::time_zone::Zone::named).transpose()?;
             primitive!(TimestampMicrosecondType, |t| parse_timestamp(data_type, t, zone))
         }
-        T::Interval(IntervalUnit::MonthDayNano) => primitive!(IntervalMonthDayNanoType, |t| parse_interval(data_type, t)),
+        T::Interval(IntervalUnit::MonthDayNano) => {
+            primitive!(IntervalMonthDayNanoType, |t| parse_interval(data_type, t))
+        }
         T::Decimal128(p, s) => primitive!(Decimal128Type, |t| parse_decimal_or_nan(t, *p, *s)),
-        T::BinaryView => numeric::collect(texts.iter().map(|t| t.map(Numeric::parse).transpose()), data_type)?,
-        &TIMETZ => timetz::column(texts.iter().map(|t| t.map(|t| parse_timetz(t, 0)).transpose()).collect::<Result<Vec<_>>>()?)?,
+        T::BinaryView => {
+            numeric::collect(texts.iter().map(|t| t.map(Numeric::parse).transpose()), data_type)?
+        }
+        &TIMETZ => timetz::column(
+            texts
+                .iter()
+                .map(|t| t.map(|t| parse_timetz(t, 0)).transpose())
+                .collect::<Result<Vec<_>>>()?,
+        )?,
         T::Decimal256(p, s) => primitive!(Decimal256Type, |t| parse_decimal(t, *p, *s)),
         T::LargeBinary => {
-            let values = texts.iter().map(|t| t.map(crate::json::parse).transpose()).collect::<Result<Vec<_>>>()?;
+            let values = texts
+                .iter()
+                .map(|t| t.map(crate::json::parse).transpose())
+                .collect::<Result<Vec<_>>>()?;
             Arc::new(LargeBinaryArray::from_iter(values))
         }
         _ if network::is_network(data_type) => {
-            let values = texts.iter().map(|t| t.map(|t| InetValue::parse(t, data_type)).transpose());
+            let values =
+                texts.iter().map(|t| t.map(|t| InetValue::parse(t, data_type)).transpose());
             network::column(values.collect::<Result<_>>()?, data_type)
         }
         T::FixedSizeBinary(16) => {
@@ -79,26 +101,48 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
             Arc::new(values.finish())
         }
         T::Binary => {
-            let values = texts.iter().map(|t| t.map(parse_bytes).transpose()).collect::<Result<Vec<_>>>()?;
+            let values =
+                texts.iter().map(|t| t.map(parse_bytes).transpose()).collect::<Result<Vec<_>>>()?;
             Arc::new(BinaryArray::from_iter(values))
         }
-        T::Time32(_) | T::Time64(_) => cast(&parse_column(&T::Time64(TimeUnit::Microsecond), texts)?, data_type)?,
-        T::Timestamp(_, zone) => cast(&parse_column(&T::Timestamp(TimeUnit::Microsecond, zone.clone()), texts)?, data_type)?,
+        T::Time32(_) | T::Time64(_) => {
+            cast(&parse_column(&T::Time64(TimeUnit::Microsecond), texts)?, data_type)?
+        }
+        T::Timestamp(_, zone) => cast(
+            &parse_column(&T::Timestamp(TimeUnit::Microsecond, zone.clone()), texts)?,
+            data_type,
+        )?,
         T::List(field) if map::parts(data_type).is_some() => {
-            let maps = texts.iter().map(|t| t.map(|t| parse_pairs(data_type, t)).transpose()).collect::<Result<Vec<_>>>()?;
+            let maps = texts
+                .iter()
+                .map(|t| t.map(|t| parse_pairs(data_type, t)).transpose())
+                .collect::<Result<Vec<_>>>()?;
             map::sorted(gather_lists(field, maps)?.as_list(), false)?
         }
         T::List(field) => {
-            let lists = texts.iter().map(|t| t.map(|t| parse_list(field, t)).transpose()).collect::<Result<Vec<_>>>()?;
+            let lists = texts
+                .iter()
+                .map(|t| t.map(|t| parse_list(field, t)).transpose())
+                .collect::<Result<Vec<_>>>()?;
             gather_lists(field, lists)?
         }
         _ if vector::is_vector(data_type) => {
             let of = vector::precision(data_type);
-            of.column(texts.iter().map(|t| t.map(|text| of.parse(text)).transpose()).collect::<Result<Vec<_>>>()?)
+            of.column(
+                texts
+                    .iter()
+                    .map(|t| t.map(|text| of.parse(text)).transpose())
+                    .collect::<Result<Vec<_>>>()?,
+            )
         }
         T::Struct(fields) => match (range::element(data_type), TextSearchType::of(data_type)) {
             (Some(element), _) => range::parse(element, texts)?,
-            (_, Some(kind)) => kind.column(texts.iter().map(|t| t.map(|t| kind.parse(t)).transpose()).collect::<Result<_>>()?),
+            (_, Some(kind)) => kind.column(
+                texts
+                    .iter()
+                    .map(|t| t.map(|t| kind.parse(t)).transpose())
+                    .collect::<Result<_>>()?,
+            ),
             (None, None) => parse_structs(fields, texts)?,
         },
         _ => {
@@ -111,9 +155,11 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
 pub(crate) fn invalid(data_type: &DataType, text: &str) -> Error {
     let name = name_for_errors(data_type);
     let state = match data_type {
-        DataType::Date32 | DataType::Date64 | DataType::Time32(_) | DataType::Time64(_) | DataType::Timestamp(..) => {
-            SqlState::INVALID_DATETIME
-        }
+        DataType::Date32
+        | DataType::Date64
+        | DataType::Time32(_)
+        | DataType::Time64(_)
+        | DataType::Timestamp(..) => SqlState::INVALID_DATETIME,
         DataType::Interval(_) | &TIMETZ => SqlState::INVALID_DATETIME,
         _ => SqlState::INVALID_TEXT,
     };
@@ -123,7 +169,10 @@ pub(crate) fn invalid(data_type: &DataType, text: &str) -> Error {
 /// The error 22003 for an input text.
 pub fn out_of_range(data_type: &DataType, text: &str) -> Error {
     let name = name_for_errors(data_type);
-    Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("value \"{text}\" is out of range for type {name}"))
+    Error::user(
+        SqlState::NUMERIC_OUT_OF_RANGE,
+        format!("value \"{text}\" is out of range for type {name}"),
+    )
 }
 
 /// Postgres leaves out the precision, and `without time zone`.
@@ -155,7 +204,9 @@ pub fn parse_int<T: TryFrom<i128>>(data_type: &DataType, text: &str) -> Result<T
     match digits.parse::<i128>() {
         Ok(value) => T::try_from(value).map_err(|_| out_of_range(data_type, text)),
         Err(e) => match e.kind() {
-            std::num::IntErrorKind::PosOverflow | std::num::IntErrorKind::NegOverflow => Err(out_of_range(data_type, text)),
+            std::num::IntErrorKind::PosOverflow | std::num::IntErrorKind::NegOverflow => {
+                Err(out_of_range(data_type, text))
+            }
             _ => Err(invalid(data_type, text)),
         },
     }
@@ -208,7 +259,8 @@ impl Mantissa for i256 {
 
 /// A value of a `Decimal128` column.
 pub fn parse_decimal_or_nan(text: &str, precision: u8, scale: i8) -> Result<i128> {
-    parse_decimal(text, precision, scale).or_else(|_| Numeric::parse(text)?.to_decimal(precision, scale))
+    parse_decimal(text, precision, scale)
+        .or_else(|_| Numeric::parse(text)?.to_decimal(precision, scale))
 }
 
 /// A NUMERIC of up to 38 digits, times `10^scale`.
@@ -223,10 +275,12 @@ pub fn parse_decimal256(text: &str, precision: u8, scale: i8) -> Result<i256> {
 
 /// Rounds half away from zero to the scale, as Postgres does.
 fn parse_decimal<T: Mantissa>(text: &str, precision: u8, scale: i8) -> Result<T> {
-    let wrong = || match is_not_finite(text) {
+    let wrong = || {
+        match is_not_finite(text) {
         true => Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("a fixed-point number cannot be {}", text.trim()))
             .with_hint("If the column is from an earlier release, convert it with ALTER COLUMN ... TYPE numeric."),
         false => invalid(&sql_types::NUMERIC, text),
+    }
     };
     let overflow = || numeric::field_overflow(precision.into(), scale.into(), false);
     let trimmed = text.trim();
@@ -240,17 +294,27 @@ fn parse_decimal<T: Mantissa>(text: &str, precision: u8, scale: i8) -> Result<T>
         None => (unsigned, 0),
     };
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    if whole.len() + fraction.len() == 0 || !whole.bytes().chain(fraction.bytes()).all(|b| b.is_ascii_digit()) {
+    if whole.len() + fraction.len() == 0
+        || !whole.bytes().chain(fraction.bytes()).all(|b| b.is_ascii_digit())
+    {
         return Err(wrong());
     }
     // The value is `digits * 10^-(fraction - exponent)`; it is wanted times 10^scale.
     let shift = i64::from(exponent) - fraction.len() as i64 + i64::from(scale);
     if shift >= 0 && (whole.len() + fraction.len()) as i64 + shift <= precision.into() {
         // Nothing is rounded, and nothing overflows.
-        let mut digits = whole.bytes().chain(fraction.bytes()).map(|digit| digit - b'0').chain(std::iter::repeat_n(0, shift as usize));
-        return digits.try_fold(T::ZERO, T::push).map(|value| if negative { -value } else { value }).ok_or_else(overflow);
+        let mut digits = whole
+            .bytes()
+            .chain(fraction.bytes())
+            .map(|digit| digit - b'0')
+            .chain(std::iter::repeat_n(0, shift as usize));
+        return digits
+            .try_fold(T::ZERO, T::push)
+            .map(|value| if negative { -value } else { value })
+            .ok_or_else(overflow);
     }
-    let digits: Vec<u8> = whole.bytes().chain(fraction.bytes()).map(|b| b - b'0').skip_while(|d| *d == 0).collect();
+    let digits: Vec<u8> =
+        whole.bytes().chain(fraction.bytes()).map(|b| b - b'0').skip_while(|d| *d == 0).collect();
     let keep = digits.len() as i64 + shift.min(0);
     let mut kept: Vec<u8> = digits[..keep.clamp(0, digits.len() as i64) as usize].to_vec();
     if !kept.is_empty() {
@@ -275,7 +339,8 @@ fn parse_decimal<T: Mantissa>(text: &str, precision: u8, scale: i8) -> Result<T>
     if kept.len() > precision.into() {
         return Err(overflow());
     }
-    let value = kept.iter().try_fold(T::ZERO, |value, digit| value.push(*digit)).ok_or_else(overflow)?;
+    let value =
+        kept.iter().try_fold(T::ZERO, |value, digit| value.push(*digit)).ok_or_else(overflow)?;
     Ok(if negative { -value } else { value })
 }
 
@@ -288,7 +353,8 @@ pub fn parse_uuid(text: &str) -> Result<[u8; 16]> {
             if byte == b'-' && count % 4 == 0 && count > 0 && digits.as_bytes()[i - 1] != b'-' {
                 continue;
             }
-            *bytes.get_mut(count / 2)? |= ((byte as char).to_digit(16)? as u8) << (4 * (1 - count % 2));
+            *bytes.get_mut(count / 2)? |=
+                ((byte as char).to_digit(16)? as u8) << (4 * (1 - count % 2));
             count += 1;
         }
         (count == 32 && !digits.ends_with('-')).then_some(bytes)
@@ -302,10 +368,17 @@ pub fn parse_bytes(text: &str) -> Result<Vec<u8>> {
     if let Some(digits) = text.strip_prefix("\\x") {
         let digits: Vec<u8> = digits.bytes().filter(|b| !b.is_ascii_whitespace()).collect();
         if digits.len() % 2 == 1 {
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "invalid hexadecimal data: odd number of digits"));
+            return Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "invalid hexadecimal data: odd number of digits",
+            ));
         }
         let digit = |b: u8| (b as char).to_digit(16).map(|d| d as u8);
-        return digits.chunks(2).map(|pair| Some((digit(pair[0])? << 4) | digit(pair[1])?)).collect::<Option<_>>().ok_or_else(wrong);
+        return digits
+            .chunks(2)
+            .map(|pair| Some((digit(pair[0])? << 4) | digit(pair[1])?))
+            .collect::<Option<_>>()
+            .ok_or_else(wrong);
     }
     // The older escape format: `\\` and three octal digits.
     let mut bytes = text.bytes();
@@ -318,7 +391,9 @@ pub fn parse_bytes(text: &str) -> Result<Vec<u8>> {
         match bytes.next() {
             Some(b'\\') => out.push(b'\\'),
             Some(a @ b'0'..=b'3') => match (bytes.next(), bytes.next()) {
-                (Some(b @ b'0'..=b'7'), Some(c @ b'0'..=b'7')) => out.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0')),
+                (Some(b @ b'0'..=b'7'), Some(c @ b'0'..=b'7')) => {
+                    out.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'))
+                }
                 _ => return Err(wrong()),
             },
             _ => return Err(wrong()),
@@ -332,7 +407,8 @@ fn gather_lists(field: &FieldRef, lists: Vec<Option<ArrayRef>>) -> Result<ArrayR
     let offsets = arrow::buffer::OffsetBuffer::from_lengths(lengths);
     let valid: Vec<bool> = lists.iter().map(Option::is_some).collect();
     let parts: Vec<&dyn Array> = lists.iter().flatten().map(|l| l.as_ref()).collect();
-    let values = if parts.is_empty() { new_empty_array(field.data_type()) } else { concat(&parts)? };
+    let values =
+        if parts.is_empty() { new_empty_array(field.data_type()) } else { concat(&parts)? };
     Ok(Arc::new(ListArray::try_new(field.clone(), offsets, values, Some(valid.into()))?))
 }
 
@@ -343,16 +419,21 @@ pub fn has_bounds(text: &str) -> bool {
 
 /// Whether a text spells NaN or an infinity.
 pub fn is_not_finite(text: &str) -> bool {
-    matches!(text.trim().trim_start_matches(['+', '-']).to_lowercase().as_str(), "nan" | "inf" | "infinity")
+    matches!(
+        text.trim().trim_start_matches(['+', '-']).to_lowercase().as_str(),
+        "nan" | "inf" | "infinity"
+    )
 }
 
 /// `{1,NULL,"a b",{2}}`: the elements as an array.
 fn parse_list(field: &FieldRef, text: &str) -> Result<ArrayRef> {
-    let wrong = || Error::user(SqlState::INVALID_TEXT, format!("malformed array literal: \"{text}\""));
+    let wrong =
+        || Error::user(SqlState::INVALID_TEXT, format!("malformed array literal: \"{text}\""));
     if has_bounds(text) {
         return Err(wrong().with_hint("Explicit array bounds are not supported."));
     }
-    let inner = text.trim().strip_prefix('{').and_then(|t| t.strip_suffix('}')).ok_or_else(wrong)?;
+    let inner =
+        text.trim().strip_prefix('{').and_then(|t| t.strip_suffix('}')).ok_or_else(wrong)?;
     let elements = split_elements(inner, '{', '}', true).ok_or_else(wrong)?;
     let texts: Vec<Option<&str>> = elements.iter().map(|e| e.as_deref()).collect();
     parse_column(field.data_type(), &texts)
@@ -360,11 +441,20 @@ fn parse_list(field: &FieldRef, text: &str) -> Result<ArrayRef> {
 
 /// `{a:1,"b c":NULL}`.
 fn parse_pairs(data_type: &DataType, text: &str) -> Result<ArrayRef> {
-    let items = map::alternating(text.trim()).and_then(|all| split_elements(all.strip_prefix('{')?.strip_suffix('}')?, '{', '}', true));
-    let (items, [key, value]) =
-        items.filter(|items| items.len() % 2 == 0).zip(map::parts(data_type)).ok_or_else(|| invalid(data_type, text))?;
-    let part = |of: &DataType, at: usize| parse_column(of, &items.chunks(2).map(|pair| pair[at].as_deref()).collect::<Vec<_>>());
-    Ok(Arc::new(StructArray::try_new(map::fields(key.clone(), value.clone()), vec![part(key, 0)?, part(value, 1)?], None)?))
+    let items = map::alternating(text.trim())
+        .and_then(|all| split_elements(all.strip_prefix('{')?.strip_suffix('}')?, '{', '}', true));
+    let (items, [key, value]) = items
+        .filter(|items| items.len() % 2 == 0)
+        .zip(map::parts(data_type))
+        .ok_or_else(|| invalid(data_type, text))?;
+    let part = |of: &DataType, at: usize| {
+        parse_column(of, &items.chunks(2).map(|pair| pair[at].as_deref()).collect::<Vec<_>>())
+    };
+    Ok(Arc::new(StructArray::try_new(
+        map::fields(key.clone(), value.clone()),
+        vec![part(key, 0)?, part(value, 1)?],
+        None,
+    )?))
 }
 
 fn parse_structs(fields: &Fields, texts: &[Option<&str>]) -> Result<ArrayRef> {
@@ -375,11 +465,20 @@ fn parse_structs(fields: &Fields, texts: &[Option<&str>]) -> Result<ArrayRef> {
             continue;
         };
         let inner = text.trim().strip_prefix('(').and_then(|t| t.strip_suffix(')'));
-        let row = inner.and_then(|t| split_elements(t, '(', ')', false)).filter(|r| r.len() == fields.len());
-        rows.push(row.ok_or_else(|| Error::user(SqlState::INVALID_TEXT, format!("malformed record literal: \"{text}\"")))?);
+        let row = inner
+            .and_then(|t| split_elements(t, '(', ')', false))
+            .filter(|r| r.len() == fields.len());
+        rows.push(row.ok_or_else(|| {
+            Error::user(SqlState::INVALID_TEXT, format!("malformed record literal: \"{text}\""))
+        })?);
     }
     let columns = (0..fields.len())
-        .map(|i| parse_column(fields[i].data_type(), &rows.iter().map(|r| r[i].as_deref()).collect::<Vec<_>>()))
+        .map(|i| {
+            parse_column(
+                fields[i].data_type(),
+                &rows.iter().map(|r| r[i].as_deref()).collect::<Vec<_>>(),
+            )
+        })
         .collect::<Result<Vec<_>>>()?;
     let valid: Vec<bool> = texts.iter().map(Option::is_some).collect();
     Ok(Arc::new(StructArray::try_new(fields.clone(), columns, Some(valid.into()))?))
@@ -392,11 +491,17 @@ fn is_blank(c: char) -> bool {
 
 /// Splits at commas outside quotes and brackets. In a list (`null_word`) NULL is the word and nothing at all is no element; in a record an empty
 /// place is NULL.
-fn split_elements(text: &str, open: char, close: char, null_word: bool) -> Option<Vec<Option<String>>> {
+fn split_elements(
+    text: &str,
+    open: char,
+    close: char,
+    null_word: bool,
+) -> Option<Vec<Option<String>>> {
     if null_word && text.trim_matches(is_blank).is_empty() {
         return Some(Vec::new());
     }
-    let (mut elements, mut current, mut quoted, mut in_quotes, mut depth) = (Vec::new(), String::new(), false, false, 0usize);
+    let (mut elements, mut current, mut quoted, mut in_quotes, mut depth) =
+        (Vec::new(), String::new(), false, false, 0usize);
     let mut chars = text.chars().peekable();
     let finish = |current: &mut String, quoted: &mut bool| {
         let value = std::mem::take(current);
@@ -424,7 +529,9 @@ fn split_elements(text: &str, open: char, close: char, null_word: bool) -> Optio
                 }
                 current.push(chars.next()?);
             }
-            '"' if in_quotes && !null_word && chars.peek() == Some(&'"') => current.push(chars.next()?),
+            '"' if in_quotes && !null_word && chars.peek() == Some(&'"') => {
+                current.push(chars.next()?)
+            }
             '"' => {
                 if !in_quotes && current.trim_matches(is_blank).is_empty() {
                     current.clear();
@@ -504,7 +611,11 @@ mod tests {
             ("interval", "P1Y2M3DT4H5M6S", "1 year 2 mons 3 days 04:05:06"),
             ("bytea", "\\x00Ff", "\\x00ff"),
             ("bytea", "a\\000b\\\\", "\\x6100625c"),
-            ("uuid", "A0EEBC99-9c0b-4ef8-bb6d-6bb9bd380a11", "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"),
+            (
+                "uuid",
+                "A0EEBC99-9c0b-4ef8-bb6d-6bb9bd380a11",
+                "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11",
+            ),
             ("uuid", "{a0eebc999c0b4ef8bb6d6bb9bd380a11}", "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"),
             ("jsonb", "{\"b\":[1, 2.50],\"a\":null}", "{\"a\": null, \"b\": [1, 2.50]}"),
             ("jsonb[]", r#"{"{\"a\": 1}",NULL}"#, r#"{"{\"a\": 1}",NULL}"#),
@@ -532,12 +643,32 @@ mod tests {
             ("numeric(3,1)", "1e999999999", "22003 value overflows numeric format"),
             ("date", "today-ish", r#"22007 invalid input syntax for type date: "today-ish""#),
             ("date", "2013-02-30", r#"22008 date/time field value out of range: "2013-02-30""#),
-            ("timestamp", "2013-01-31 25:00", r#"22008 date/time field value out of range: "2013-01-31 25:00""#),
-            ("timestamp", "2013-01-31 1é", r#"22007 invalid input syntax for type timestamp: "2013-01-31 1é""#),
-            ("interval", "1 fortnight", r#"22007 invalid input syntax for type interval: "1 fortnight""#),
-            ("interval", "999999999999 years", r#"22015 interval field value out of range: "999999999999 years""#),
+            (
+                "timestamp",
+                "2013-01-31 25:00",
+                r#"22008 date/time field value out of range: "2013-01-31 25:00""#,
+            ),
+            (
+                "timestamp",
+                "2013-01-31 1é",
+                r#"22007 invalid input syntax for type timestamp: "2013-01-31 1é""#,
+            ),
+            (
+                "interval",
+                "1 fortnight",
+                r#"22007 invalid input syntax for type interval: "1 fortnight""#,
+            ),
+            (
+                "interval",
+                "999999999999 years",
+                r#"22015 interval field value out of range: "999999999999 years""#,
+            ),
             ("bytea", "\\x0", "22023 invalid hexadecimal data: odd number of digits"),
-            ("uuid", "a0eebc99-9c0b", r#"22P02 invalid input syntax for type uuid: "a0eebc99-9c0b""#),
+            (
+                "uuid",
+                "a0eebc99-9c0b",
+                r#"22P02 invalid input syntax for type uuid: "a0eebc99-9c0b""#,
+            ),
             ("jsonb", "{a}", "22P02 invalid input syntax for type json"),
             ("int4[]", "{1,", r#"22P02 malformed array literal: "{1,""#),
             ("int4[]", "{1,,2}", r#"22P02 malformed array literal: "{1,,2}""#),

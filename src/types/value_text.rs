@@ -180,43 +180,96 @@ impl<'a> TextColumn<'a> {
             T::UInt64 => TextColumn::Int(ints!(U64, UInt64Type)),
             T::Float32 => TextColumn::Float32(column.as_primitive()),
             T::Float64 => TextColumn::Float64(column.as_primitive()),
-            T::Decimal32(_, s) => TextColumn::Decimal(DecimalColumn::D32(column.as_primitive::<Decimal32Type>().values()), *s),
-            T::Decimal64(_, s) => TextColumn::Decimal(DecimalColumn::D64(column.as_primitive::<Decimal64Type>().values()), *s),
-            T::Decimal128(_, s) => TextColumn::Decimal(DecimalColumn::D128(column.as_primitive::<Decimal128Type>().values()), *s),
+            T::Decimal32(_, s) => TextColumn::Decimal(
+                DecimalColumn::D32(column.as_primitive::<Decimal32Type>().values()),
+                *s,
+            ),
+            T::Decimal64(_, s) => TextColumn::Decimal(
+                DecimalColumn::D64(column.as_primitive::<Decimal64Type>().values()),
+                *s,
+            ),
+            T::Decimal128(_, s) => TextColumn::Decimal(
+                DecimalColumn::D128(column.as_primitive::<Decimal128Type>().values()),
+                *s,
+            ),
             T::Decimal256(_, s) if *column.data_type() == LEGACY_NUMERIC => {
-                TextColumn::Numeric(NumericReader::Wide(column.as_primitive::<Decimal256Type>().values().clone(), *s, true))
+                TextColumn::Numeric(NumericReader::Wide(
+                    column.as_primitive::<Decimal256Type>().values().clone(),
+                    *s,
+                    true,
+                ))
             }
-            T::Decimal256(_, s) => TextColumn::Decimal(DecimalColumn::D256(column.as_primitive::<Decimal256Type>().values()), *s),
+            T::Decimal256(_, s) => TextColumn::Decimal(
+                DecimalColumn::D256(column.as_primitive::<Decimal256Type>().values()),
+                *s,
+            ),
             T::Utf8 => TextColumn::Utf8(column.as_string()),
             T::LargeUtf8 => TextColumn::LargeUtf8(column.as_string()),
             T::Utf8View => TextColumn::JsonText(column.as_string_view()),
             T::Binary => TextColumn::Bytes(BytesColumn::Binary(column.as_binary())),
             T::LargeBinary => TextColumn::Json(column.as_binary()),
-            T::BinaryView => TextColumn::Numeric(NumericReader::Variable(column.as_binary_view().clone())),
+            T::BinaryView => {
+                TextColumn::Numeric(NumericReader::Variable(column.as_binary_view().clone()))
+            }
             T::FixedSizeBinary(TIMETZ_BYTES) => TextColumn::TimeTz(column.as_fixed_size_binary()),
-            T::FixedSizeBinary(INET_BYTES | CIDR_BYTES) => TextColumn::Network(column.as_fixed_size_binary()),
+            T::FixedSizeBinary(INET_BYTES | CIDR_BYTES) => {
+                TextColumn::Network(column.as_fixed_size_binary())
+            }
             T::FixedSizeBinary(16) => TextColumn::Uuid(column.as_fixed_size_binary()),
-            T::FixedSizeBinary(_) => TextColumn::Bytes(BytesColumn::Fixed(column.as_fixed_size_binary())),
+            T::FixedSizeBinary(_) => {
+                TextColumn::Bytes(BytesColumn::Fixed(column.as_fixed_size_binary()))
+            }
             T::Date32 => TextColumn::Date(ints!(I32, Date32Type), 1),
             T::Date64 => TextColumn::Date(ints!(I64, Date64Type), DAY_SECONDS * 1000),
             T::Time32(TimeUnit::Second) => TextColumn::Time(ints!(I32, Time32SecondType), SECOND),
-            T::Time32(_) => TextColumn::Time(ints!(I32, Time32MillisecondType), unit_nanos(TimeUnit::Millisecond)),
-            T::Time64(TimeUnit::Nanosecond) => TextColumn::Time(ints!(I64, Time64NanosecondType), 1),
-            T::Time64(_) => TextColumn::Time(ints!(I64, Time64MicrosecondType), unit_nanos(TimeUnit::Microsecond)),
+            T::Time32(_) => TextColumn::Time(
+                ints!(I32, Time32MillisecondType),
+                unit_nanos(TimeUnit::Millisecond),
+            ),
+            T::Time64(TimeUnit::Nanosecond) => {
+                TextColumn::Time(ints!(I64, Time64NanosecondType), 1)
+            }
+            T::Time64(_) => TextColumn::Time(
+                ints!(I64, Time64MicrosecondType),
+                unit_nanos(TimeUnit::Microsecond),
+            ),
             T::Timestamp(unit, zone) => {
-                let values =
-                    by_unit!(unit, TimestampSecondType, TimestampMillisecondType, TimestampMicrosecondType, TimestampNanosecondType);
-                TextColumn::Timestamp(values, *unit, zone.as_deref().map(|name| Zone::named(name).unwrap_or(Zone::UTC)))
+                let values = by_unit!(
+                    unit,
+                    TimestampSecondType,
+                    TimestampMillisecondType,
+                    TimestampMicrosecondType,
+                    TimestampNanosecondType
+                );
+                TextColumn::Timestamp(
+                    values,
+                    *unit,
+                    zone.as_deref().map(|name| Zone::named(name).unwrap_or(Zone::UTC)),
+                )
             }
             T::Duration(unit) => TextColumn::Duration(
-                by_unit!(unit, DurationSecondType, DurationMillisecondType, DurationMicrosecondType, DurationNanosecondType),
+                by_unit!(
+                    unit,
+                    DurationSecondType,
+                    DurationMillisecondType,
+                    DurationMicrosecondType,
+                    DurationNanosecondType
+                ),
                 unit_nanos(*unit),
             ),
             T::Interval(IntervalUnit::MonthDayNano) => TextColumn::Interval(column.as_primitive()),
             of if vector::is_vector(of) => TextColumn::Vector(VectorColumn::new(column)),
             list if crate::map::parts(list).is_some() => {
                 let maps = column.as_list::<i32>();
-                TextColumn::Map(maps, maps.values().as_struct().columns().iter().map(|part| TextColumn::new(part.as_ref())).collect())
+                TextColumn::Map(
+                    maps,
+                    maps.values()
+                        .as_struct()
+                        .columns()
+                        .iter()
+                        .map(|part| TextColumn::new(part.as_ref()))
+                        .collect(),
+                )
             }
             T::List(_) => {
                 let list = column.as_list::<i32>();
@@ -224,14 +277,19 @@ impl<'a> TextColumn<'a> {
             }
             of if range::is_range(of) => TextColumn::Range(
                 column.as_struct(),
-                range::bounds(column.as_struct()).map(|bounds| TextColumn::new(bounds.as_ref())).into(),
+                range::bounds(column.as_struct())
+                    .map(|bounds| TextColumn::new(bounds.as_ref()))
+                    .into(),
             ),
             T::Struct(_) => {
                 if let Some(kind) = TextSearchType::of(column.data_type()) {
                     return TextColumn::TextSearch(text_search::encoded(column), kind);
                 }
                 let array = column.as_struct();
-                TextColumn::Struct(array, array.columns().iter().map(|c| TextColumn::new(c.as_ref())).collect())
+                TextColumn::Struct(
+                    array,
+                    array.columns().iter().map(|c| TextColumn::new(c.as_ref())).collect(),
+                )
             }
             _ => TextColumn::Other(column),
         }
@@ -243,8 +301,12 @@ impl<'a> TextColumn<'a> {
             TextColumn::Null => {}
             TextColumn::Bool(a) => out.push(if a.value(row) { b't' } else { b'f' }),
             TextColumn::Int(a) => put(out, format_args!("{}", a.get(row))),
-            TextColumn::Float32(a) => write_float(f64::from(a.value(row)), &format!("{:e}", a.value(row)), 6, out),
-            TextColumn::Float64(a) => write_float(a.value(row), &format!("{:e}", a.value(row)), 15, out),
+            TextColumn::Float32(a) => {
+                write_float(f64::from(a.value(row)), &format!("{:e}", a.value(row)), 6, out)
+            }
+            TextColumn::Float64(a) => {
+                write_float(a.value(row), &format!("{:e}", a.value(row)), 15, out)
+            }
             TextColumn::Decimal(a, scale) => write_decimal(a, row, *scale, out),
             TextColumn::Numeric(a) => a.get(row).write(out),
             TextColumn::TimeTz(a) => ZonedTime::decode(a.value(row)).write(out),
@@ -267,17 +329,25 @@ impl<'a> TextColumn<'a> {
                 }
             }
             TextColumn::Date(a, per_day) => write_date(a.get_i64(row).div_euclid(*per_day), out),
-            TextColumn::Time(a, nanos) => write_clock(i128::from(a.get_i64(row)) * i128::from(*nanos), out),
-            TextColumn::Timestamp(a, unit, zone) => write_timestamp(a.get_i64(row), *unit, *zone, out),
+            TextColumn::Time(a, nanos) => {
+                write_clock(i128::from(a.get_i64(row)) * i128::from(*nanos), out)
+            }
+            TextColumn::Timestamp(a, unit, zone) => {
+                write_timestamp(a.get_i64(row), *unit, *zone, out)
+            }
             TextColumn::Interval(a) => {
                 let v = a.value(row);
                 write_interval(v.months, v.days, v.nanoseconds.into(), out);
             }
-            TextColumn::Duration(a, nanos) => write_interval(0, 0, i128::from(a.get_i64(row)) * i128::from(*nanos), out),
+            TextColumn::Duration(a, nanos) => {
+                write_interval(0, 0, i128::from(a.get_i64(row)) * i128::from(*nanos), out)
+            }
             TextColumn::List(a, element) => write_list(a, element, row, out),
             TextColumn::Vector(a) => vector::write_text(a.value(row), out),
             TextColumn::Map(a, parts) => write_map(a, parts, row, out),
-            TextColumn::Network(a) => out.extend(InetValue::decode(a.value(row)).text(a.value_length() == CIDR_BYTES).bytes()),
+            TextColumn::Network(a) => out.extend(
+                InetValue::decode(a.value(row)).text(a.value_length() == CIDR_BYTES).bytes(),
+            ),
             TextColumn::Struct(a, fields) => write_struct(a, fields, row, out),
             TextColumn::Styled(column, style) => style.write(column, row, out),
             TextColumn::Other(a) => match arrow::util::display::array_value_to_string(*a, row) {
@@ -329,7 +399,14 @@ pub(crate) fn write_float(value: f64, scientific: &str, plain_digits: i32, out: 
     }
     let digits = mantissa.replace('.', "");
     if exponent < 0 {
-        put(out, format_args!("0.{:0>width$}", digits, width = digits.len() + exponent.unsigned_abs() as usize - 1));
+        put(
+            out,
+            format_args!(
+                "0.{:0>width$}",
+                digits,
+                width = digits.len() + exponent.unsigned_abs() as usize - 1
+            ),
+        );
     } else {
         let whole = exponent as usize + 1;
         if digits.len() <= whole {
@@ -344,13 +421,16 @@ fn write_decimal(column: &DecimalColumn<'_>, row: usize, scale: i8, out: &mut Ve
     let value = match column {
         DecimalColumn::D32(v) => v[row].into(),
         DecimalColumn::D64(v) => v[row].into(),
-        DecimalColumn::D128(v) if v[row].unsigned_abs() >= DECIMAL_NAN as u128 => return out.extend_from_slice(b"NaN"),
+        DecimalColumn::D128(v) if v[row].unsigned_abs() >= DECIMAL_NAN as u128 => {
+            return out.extend_from_slice(b"NaN");
+        }
         DecimalColumn::D128(v) => v[row],
         DecimalColumn::D256(v) => match v[row].to_i128() {
             Some(small) => small,
             None => {
                 let text = v[row].to_string();
-                let (sign, digits) = text.strip_prefix('-').map_or(("", text.as_str()), |d| ("-", d));
+                let (sign, digits) =
+                    text.strip_prefix('-').map_or(("", text.as_str()), |d| ("-", d));
                 out.extend_from_slice(sign.as_bytes());
                 return write_scaled(digits, scale, out);
             }
@@ -449,7 +529,10 @@ fn write_timestamp(value: i64, unit: TimeUnit, zone: Option<Zone>, out: &mut Vec
     let fraction = value.rem_euclid(per_second) * unit_nanos(unit);
     let before_christ = write_civil(seconds.div_euclid(DAY_SECONDS), out);
     out.push(b' ');
-    write_clock(i128::from(seconds.rem_euclid(DAY_SECONDS)) * i128::from(SECOND) + i128::from(fraction), out);
+    write_clock(
+        i128::from(seconds.rem_euclid(DAY_SECONDS)) * i128::from(SECOND) + i128::from(fraction),
+        out,
+    );
     match offset {
         None => {}
         Some(0) => out.extend_from_slice(b"+00"),
@@ -511,15 +594,27 @@ fn write_map(maps: &ListArray, parts: &[TextColumn<'_>], row: usize, out: &mut V
 }
 
 /// An element of an array or map, in quotes if it could be misread. `delimiter` follows it.
-fn write_element(values: &ArrayRef, element: &TextColumn<'_>, at: usize, delimiter: u8, out: &mut Vec<u8>) {
+fn write_element(
+    values: &ArrayRef,
+    element: &TextColumn<'_>,
+    at: usize,
+    delimiter: u8,
+    out: &mut Vec<u8>,
+) {
     if values.is_null(at) {
         return out.extend_from_slice(b"NULL");
     }
     let start = out.len();
     element.write(at, out);
-    let special = |b: &u8| matches!(b, b'{' | b'}' | b',' | b'"' | b'\\' | 0x0b) || b.is_ascii_whitespace() || *b == delimiter;
+    let special = |b: &u8| {
+        matches!(b, b'{' | b'}' | b',' | b'"' | b'\\' | 0x0b)
+            || b.is_ascii_whitespace()
+            || *b == delimiter
+    };
     let text = &out[start..];
-    if !matches!(element, TextColumn::List(..)) && (text.is_empty() || text.eq_ignore_ascii_case(b"null") || text.iter().any(special)) {
+    if !matches!(element, TextColumn::List(..))
+        && (text.is_empty() || text.eq_ignore_ascii_case(b"null") || text.iter().any(special))
+    {
         quote(out, start, b'\\');
     }
 }
@@ -535,7 +630,9 @@ fn write_struct(array: &StructArray, fields: &[TextColumn<'_>], row: usize, out:
         }
         let start = out.len();
         field.write(row, out);
-        let special = |b: &u8| matches!(b, b'(' | b')' | b',' | b'"' | b'\\' | 0x0b) || b.is_ascii_whitespace();
+        let special = |b: &u8| {
+            matches!(b, b'(' | b')' | b',' | b'"' | b'\\' | 0x0b) || b.is_ascii_whitespace()
+        };
         if out.len() == start || out[start..].iter().any(special) {
             quote(out, start, b'"');
         }

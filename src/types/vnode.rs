@@ -24,8 +24,18 @@ pub fn of_columns(columns: &[ArrayRef], rows: usize) -> Result<Vec<VNode>> {
     match columns {
         [] => Ok(vec![0; rows]),
         [column] if column.null_count() == 0 => match column.data_type() {
-            DataType::Int64 => Ok(column.as_primitive::<Int64Type>().values().iter().map(|v| of_int64(*v)).collect()),
-            DataType::Int32 => Ok(column.as_primitive::<Int32Type>().values().iter().map(|v| of_int32(*v)).collect()),
+            DataType::Int64 => Ok(column
+                .as_primitive::<Int64Type>()
+                .values()
+                .iter()
+                .map(|v| of_int64(*v))
+                .collect()),
+            DataType::Int32 => Ok(column
+                .as_primitive::<Int32Type>()
+                .values()
+                .iter()
+                .map(|v| of_int32(*v))
+                .collect()),
             DataType::Utf8 => Ok(of_strings(column.as_string::<i32>())),
             _ => of_bytes(columns, rows),
         },
@@ -120,19 +130,30 @@ mod tests {
         assert_eq!(of_columns(&[ints], 5).unwrap(), GOLDEN_INT64);
         let ints: ArrayRef = Arc::new(Int32Array::from(vec![0, 1, -1, 42, i32::MAX]));
         assert_eq!(of_columns(&[ints], 5).unwrap(), GOLDEN_INT32);
-        let texts: ArrayRef = Arc::new(StringArray::from(vec!["", "a", "JFK", "a\0b", "a longer text than one block"]));
+        let texts: ArrayRef = Arc::new(StringArray::from(vec![
+            "",
+            "a",
+            "JFK",
+            "a\0b",
+            "a longer text than one block",
+        ]));
         assert_eq!(of_columns(&[texts], 5).unwrap(), GOLDEN_TEXT);
         let nulls: ArrayRef = Arc::new(Int64Array::from(vec![None, Some(1)]));
-        let decimals: ArrayRef = Arc::new(Decimal128Array::from(vec![100, 5]).with_precision_and_scale(10, 2).unwrap());
+        let decimals: ArrayRef =
+            Arc::new(Decimal128Array::from(vec![100, 5]).with_precision_and_scale(10, 2).unwrap());
         assert_eq!(of_columns(&[nulls, decimals], 2).unwrap(), GOLDEN_PAIR);
         assert_eq!(of_columns(&[], 3).unwrap(), [0, 0, 0]);
     }
 
     #[test]
     fn fast_paths_agree_with_the_general_way() {
-        let ints: ArrayRef = Arc::new(Int64Array::from_iter_values((0..5000).map(|i| i * 7919 - 9000)));
-        let narrow: ArrayRef = Arc::new(Int32Array::from_iter_values((0..5000).map(|i| i * 79 - 9000)));
-        let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..5000).map(|i| format!("{}\0{i}", "x".repeat(i % 40)))));
+        let ints: ArrayRef =
+            Arc::new(Int64Array::from_iter_values((0..5000).map(|i| i * 7919 - 9000)));
+        let narrow: ArrayRef =
+            Arc::new(Int32Array::from_iter_values((0..5000).map(|i| i * 79 - 9000)));
+        let texts: ArrayRef = Arc::new(StringArray::from_iter_values(
+            (0..5000).map(|i| format!("{}\0{i}", "x".repeat(i % 40))),
+        ));
         for column in [ints, narrow, texts] {
             let columns = [column];
             let vnodes = of_columns(&columns, 5000).unwrap();

@@ -52,17 +52,31 @@ impl WireColumn {
             return field;
         }
         let origin = WireColumn::of(&field).unwrap_or_default();
-        let mut metadata =
-            WireColumn { type_oid: Some(of.oid()), modifier: Some(of.modifier()), length: Some(of.length()), ..origin }.to_metadata();
+        let mut metadata = WireColumn {
+            type_oid: Some(of.oid()),
+            modifier: Some(of.modifier()),
+            length: Some(of.length()),
+            ..origin
+        }
+        .to_metadata();
         if field.data_type().is_nested() || *of == SqlType::Json {
-            metadata.insert(OIDS_KEY.to_owned(), nested_oids(of).iter().map(u32::to_string).collect::<Vec<_>>().join(" "));
+            metadata.insert(
+                OIDS_KEY.to_owned(),
+                nested_oids(of).iter().map(u32::to_string).collect::<Vec<_>>().join(" "),
+            );
         }
         field.with_metadata(metadata)
     }
 
     /// A field's [`nested_oids`], if its binary format depends on more than its Arrow type.
     pub fn binary_oids(field: &Field) -> Vec<u32> {
-        field.metadata().get(OIDS_KEY).into_iter().flat_map(|oids| oids.split(' ')).flat_map(str::parse).collect()
+        field
+            .metadata()
+            .get(OIDS_KEY)
+            .into_iter()
+            .flat_map(|oids| oids.split(' '))
+            .flat_map(str::parse)
+            .collect()
     }
 }
 
@@ -71,7 +85,9 @@ pub fn nested_oids(of: &SqlType) -> Vec<u32> {
     let mut oids = vec![of.oid()];
     match of {
         SqlType::Array(_) => oids.extend(nested_oids(of.element())),
-        SqlType::Composite(_, fields) => oids.extend(fields.iter().flat_map(|(_, field)| nested_oids(field))),
+        SqlType::Composite(_, fields) => {
+            oids.extend(fields.iter().flat_map(|(_, field)| nested_oids(field)))
+        }
         _ => {}
     }
     oids
@@ -85,8 +101,19 @@ mod tests {
     #[test]
     fn a_column_survives_its_metadata() {
         for (type_oid, modifier) in [(None, None), (Some(1043), Some(24))] {
-            let column = WireColumn { table: 16390, column: 2, type_oid, modifier, length: type_oid.map(|_| -1) };
-            assert_eq!(WireColumn::of(&Field::new("a", DataType::Utf8, true).with_metadata(column.to_metadata())), Some(column));
+            let column = WireColumn {
+                table: 16390,
+                column: 2,
+                type_oid,
+                modifier,
+                length: type_oid.map(|_| -1),
+            };
+            assert_eq!(
+                WireColumn::of(
+                    &Field::new("a", DataType::Utf8, true).with_metadata(column.to_metadata())
+                ),
+                Some(column)
+            );
         }
         assert_eq!(WireColumn::of(&Field::new("a", DataType::Utf8, true)), None);
     }

@@ -42,11 +42,22 @@ pub fn call(
 ) -> BoxFuture<'static, Result<CallResults>> {
     Box::pin(async move {
         let is_strict = routine.function.strict && !routine.definition.is_aggregate;
-        let mut masks = arguments.iter().filter(|column| is_strict && column.null_count() > 0).map(|column| is_not_null(column));
-        let Some(first) = masks.next() else { return CallIsolation::new(routine, policy, progress).run(&arguments, rows).await };
+        let mut masks = arguments
+            .iter()
+            .filter(|column| is_strict && column.null_count() > 0)
+            .map(|column| is_not_null(column));
+        let Some(first) = masks.next() else {
+            return CallIsolation::new(routine, policy, progress).run(&arguments, rows).await;
+        };
         let mask: BooleanArray = masks.try_fold(first?, |all, one| and(&all, &one?))?;
-        let present = arguments.iter().map(|column| arrow::compute::filter(column, &mask)).collect::<Result<Vec<_>, _>>()?;
-        CallIsolation::new(routine, policy, progress).run(&present, mask.true_count()).await?.scattered(&mask)
+        let present = arguments
+            .iter()
+            .map(|column| arrow::compute::filter(column, &mask))
+            .collect::<Result<Vec<_>, _>>()?;
+        CallIsolation::new(routine, policy, progress)
+            .run(&present, mask.true_count())
+            .await?
+            .scattered(&mask)
     })
 }
 
@@ -80,8 +91,14 @@ impl CallIsolation {
                 continue;
             }
             let Range { start, end } = range;
-            let columns = Vec::from_iter(arguments.iter().map(|column| column.slice(start, range.len())));
-            let batch = Batch { arguments: &columns, rows: range.len(), policy: self.policy, progress: &self.progress };
+            let columns =
+                Vec::from_iter(arguments.iter().map(|column| column.slice(start, range.len())));
+            let batch = Batch {
+                arguments: &columns,
+                rows: range.len(),
+                policy: self.policy,
+                progress: &self.progress,
+            };
             let is_last_attempt = range.len() == 1 || self.policy == FailurePolicy::Abort;
             match pool::call(&self.routine, batch).await? {
                 BatchOutcome::Rows { results, is_stopped } => {
@@ -90,25 +107,43 @@ impl CallIsolation {
                     self.bytes += column_bytes(&results.values);
                     if self.bytes > MAX_RESULT_BYTES {
                         open.pop();
-                        self.fail(range, &runtime::failure(&self.routine, "returns more than 1 GiB for one batch of rows"));
+                        self.fail(
+                            range,
+                            &runtime::failure(
+                                &self.routine,
+                                "returns more than 1 GiB for one batch of rows",
+                            ),
+                        );
                     } else {
-                        self.errors.extend(results.errors.into_iter().map(|(row, error)| (start + row, error)));
+                        self.errors.extend(
+                            results.errors.into_iter().map(|(row, error)| (start + row, error)),
+                        );
                         self.parts.push(results.values);
                     }
                 }
                 BatchOutcome::Rejected(error) => self.fail(range, &error),
                 BatchOutcome::Thrown(error) if is_last_attempt => self.fail(range, &error),
-                BatchOutcome::Thrown(_) => open.extend([start + range.len() / 2..end, start..start + range.len() / 2]),
+                BatchOutcome::Thrown(_) => {
+                    open.extend([start + range.len() / 2..end, start..start + range.len() / 2])
+                }
                 // The process may have been killed from outside.
-                BatchOutcome::Crashed(_) if is_last_attempt && retried.replace(start) != Some(start) => open.push(range),
+                BatchOutcome::Crashed(_)
+                    if is_last_attempt && retried.replace(start) != Some(start) =>
+                {
+                    open.push(range)
+                }
                 BatchOutcome::Crashed(error) | BatchOutcome::Stopped(error) if is_last_attempt => {
                     self.progress.note_stop_if(true);
                     self.fail(range, &error);
                 }
                 // Halving would wait for the time limit again at each step.
-                BatchOutcome::Crashed(_) | BatchOutcome::Stopped(_) => open.extend(range.rev().map(|row| row..row + 1)),
+                BatchOutcome::Crashed(_) | BatchOutcome::Stopped(_) => {
+                    open.extend(range.rev().map(|row| row..row + 1))
+                }
                 BatchOutcome::Overdue(error) if range.len() == 1 => return Err(error),
-                BatchOutcome::Overdue(error) if self.policy == FailurePolicy::Abort => return Err(error),
+                BatchOutcome::Overdue(error) if self.policy == FailurePolicy::Abort => {
+                    return Err(error);
+                }
                 BatchOutcome::Overdue(_) => open.extend(
                     range
                         .clone()

@@ -27,7 +27,8 @@ struct RoutinePool {
     idle: Mutex<Vec<(Box<dyn FunctionRuntime>, clock::Instant)>>,
 }
 
-static POOLS: LazyLock<Mutex<HashMap<Arc<Routine>, Arc<RoutinePool>>>> = LazyLock::new(Mutex::default);
+static POOLS: LazyLock<Mutex<HashMap<Arc<Routine>, Arc<RoutinePool>>>> =
+    LazyLock::new(Mutex::default);
 
 fn pool_of(routine: &Arc<Routine>) -> Arc<RoutinePool> {
     let new = || {
@@ -42,8 +43,13 @@ fn pool_of(routine: &Arc<Routine>) -> Arc<RoutinePool> {
     let mut pools = POOLS.lock();
     if !pools.contains_key(routine) {
         // Otherwise each edit of a function would hold its workers until they expire.
-        let is_earlier = |other: &Routine| other.function.name == routine.function.name && other.definition != routine.definition;
-        pools.iter().filter(|(other, _)| is_earlier(other)).for_each(|(_, pool)| pool.idle.lock().clear());
+        let is_earlier = |other: &Routine| {
+            other.function.name == routine.function.name && other.definition != routine.definition
+        };
+        pools
+            .iter()
+            .filter(|(other, _)| is_earlier(other))
+            .for_each(|(_, pool)| pool.idle.lock().clear());
     }
     pools.entry(routine.clone()).or_insert_with(new).clone()
 }
@@ -71,19 +77,26 @@ pub(crate) struct RuntimeLease {
 
 impl RuntimeLease {
     /// While it waits, the progress of the calls ahead counts as its own.
-    async fn acquire(pool: &RoutinePool, progress: &Arc<CallProgress>) -> Result<OwnedSemaphorePermit> {
+    async fn acquire(
+        pool: &RoutinePool,
+        progress: &Arc<CallProgress>,
+    ) -> Result<OwnedSemaphorePermit> {
         let (mut permit, mut seen) = (std::pin::pin!(pool.permits.clone().acquire_owned()), 0);
         loop {
             let acquired = clock::timeout(WATCH_INTERVAL, &mut permit).await;
             let mut holders = pool.holders.lock();
-            holders.retain(|holder| holder.strong_count() > 0 && holder.as_ptr() != Arc::as_ptr(progress));
+            holders.retain(|holder| {
+                holder.strong_count() > 0 && holder.as_ptr() != Arc::as_ptr(progress)
+            });
             if let Some(permit) = acquired {
                 holders.push(Arc::downgrade(progress));
                 return permit.map_err(|_| Error::internal("a function's pool is closed"));
             }
             let ahead = Vec::from_iter(holders.iter().filter_map(Weak::upgrade));
             let steps = ahead.iter().map(|holder| holder.steps()).sum::<u64>();
-            if std::mem::replace(&mut seen, steps) != steps || ahead.iter().any(|holder| holder.is_loading()) {
+            if std::mem::replace(&mut seen, steps) != steps
+                || ahead.iter().any(|holder| holder.is_loading())
+            {
                 progress.advance();
             }
         }

@@ -85,7 +85,12 @@ pub(crate) enum BatchOutcome {
 impl BatchOutcome {
     /// Whether the runtime can take another request.
     pub fn is_reusable(&self) -> bool {
-        matches!(self, BatchOutcome::Rows { is_stopped: false, .. } | BatchOutcome::Thrown(_) | BatchOutcome::Rejected(_))
+        matches!(
+            self,
+            BatchOutcome::Rows { is_stopped: false, .. }
+                | BatchOutcome::Thrown(_)
+                | BatchOutcome::Rejected(_)
+        )
     }
 }
 
@@ -102,21 +107,32 @@ fn shortened(text: &str) -> String {
 
 /// A row's error. `what` follows the function's name.
 pub(crate) fn failure(routine: &Routine, what: &str) -> Error {
-    Error::user(EXTERNAL_ROUTINE_EXCEPTION, format!("function {} {}", routine.function.name, shortened(what)))
+    Error::user(
+        EXTERNAL_ROUTINE_EXCEPTION,
+        format!("function {} {}", routine.function.name, shortened(what)),
+    )
 }
 
 /// The same with a traceback, which may be empty.
 pub(crate) fn traced_failure(routine: &Routine, what: &str, traceback: &str) -> Error {
-    if traceback.trim().is_empty() { failure(routine, what) } else { failure(routine, what).with_detail(shortened(traceback)) }
+    if traceback.trim().is_empty() {
+        failure(routine, what)
+    } else {
+        failure(routine, what).with_detail(shortened(traceback))
+    }
 }
 
 pub(crate) fn time_limit(routine: &Routine) -> Error {
-    failure(routine, &format!("was stopped after {} ms", routine.definition.timeout_ms)).with_hint("Raise its option timeout.")
+    failure(routine, &format!("was stopped after {} ms", routine.definition.timeout_ms))
+        .with_hint("Raise its option timeout.")
 }
 
 pub(crate) fn memory_limit(routine: &Routine) -> Error {
-    failure(routine, &format!("needs more than {} MiB of memory", routine.definition.memory_bytes >> 20))
-        .with_hint("Raise its option memory_limit.")
+    failure(
+        routine,
+        &format!("needs more than {} MiB of memory", routine.definition.memory_bytes >> 20),
+    )
+    .with_hint("Raise its option memory_limit.")
 }
 
 /// A failure of the top-level code.

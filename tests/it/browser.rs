@@ -62,8 +62,19 @@ async fn start_site(server: String) -> u16 {
 /// Opens a page and gives what it shows after its script has run.
 async fn page(profile: &Path, url: &str) -> String {
     let mut chromium = Command::new("chromium");
-    chromium.args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"]);
-    chromium.args(["--host-resolver-rules=MAP *.example 127.0.0.1", "--virtual-time-budget=20000", "--dump-dom"]);
+    chromium.args([
+        "--headless",
+        "--no-sandbox",
+        "--disable-gpu",
+        "--disable-quic",
+        "--no-first-run",
+        "--disable-background-networking",
+    ]);
+    chromium.args([
+        "--host-resolver-rules=MAP *.example 127.0.0.1",
+        "--virtual-time-budget=20000",
+        "--dump-dom",
+    ]);
     chromium.arg(format!("--user-data-dir={}", profile.display())).arg(url).kill_on_drop(true);
     // Virtual time stops while a request is open, so its budget is no timeout.
     let output = tokio::time::timeout(Duration::from_secs(120), chromium.output())
@@ -83,17 +94,26 @@ async fn visit(profile: &Path, url: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "nightly"]
 async fn pages_of_other_sites_run_no_sql() {
-    let (dir, profile) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let (dir, profile) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     client.batch_execute("CREATE TABLE t (k INT PRIMARY KEY)").await.expect("created");
     let port = start_site(server.http.clone()).await;
-    const MADE: &str = "SELECT count(*) FROM eddy_catalog.jobs WHERE name IN ('own', 'other', 'blind', 'form')";
+    const MADE: &str =
+        "SELECT count(*) FROM eddy_catalog.jobs WHERE name IN ('own', 'other', 'blind', 'form')";
 
     // Another site's name now resolves to this server.
-    assert_eq!(visit(profile.path(), &format!("http://rebound.example:{port}/page")).await, "own:403 read:403 other:refused blind:refused");
+    assert_eq!(
+        visit(profile.path(), &format!("http://rebound.example:{port}/page")).await,
+        "own:403 read:403 other:refused blind:refused"
+    );
     assert_eq!(value(&client, MADE).await, "0");
     // Control: from the server's own origin, the same page does run SQL.
-    assert_eq!(visit(profile.path(), &format!("http://127.0.0.1:{port}/page")).await, "own:200 read:200 other:refused blind:refused");
-    until(&client, "SELECT name FROM eddy_catalog.jobs WHERE name <> 't'", |r| r == [["own"]]).await;
+    assert_eq!(
+        visit(profile.path(), &format!("http://127.0.0.1:{port}/page")).await,
+        "own:200 read:200 other:refused blind:refused"
+    );
+    until(&client, "SELECT name FROM eddy_catalog.jobs WHERE name <> 't'", |r| r == [["own"]])
+        .await;
 }

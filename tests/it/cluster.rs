@@ -9,9 +9,11 @@ async fn tables_and_views_live_on_several_nodes_and_survive_the_loss_of_some() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(dir.path(), 3).with_certificates();
     let mut metas = cluster.start_metas();
-    let mut computes: Vec<NodeProcess> = (0..2).map(|n| cluster.start(&format!("compute-{n}"), "compute")).collect();
+    let mut computes: Vec<NodeProcess> =
+        (0..2).map(|n| cluster.start(&format!("compute-{n}"), "compute")).collect();
     let _compactor = cluster.start("compactor", "compactor");
-    let frontends = [cluster.start("frontend-0", "frontend"), cluster.start("frontend-1", "frontend")];
+    let frontends =
+        [cluster.start("frontend-0", "frontend"), cluster.start("frontend-1", "frontend")];
     let (a, b) = (connect(&frontends[0]).await, connect(&frontends[1]).await);
     until(&a, "SELECT count(*) FROM eddy_catalog.nodes", |r| r[0][0] == "8").await;
 
@@ -19,13 +21,15 @@ async fn tables_and_views_live_on_several_nodes_and_survive_the_loss_of_some() {
     // The other frontend may hear of the table a moment later.
     run(&b, "CREATE MATERIALIZED VIEW sums AS SELECT v % 10 AS g, count(*) AS n, sum(k) AS s FROM t GROUP BY v % 10").await;
     run(&a, "INSERT INTO t SELECT x, x * 7 FROM generate_series(1, 5000) x").await;
-    let expected = "SELECT v % 10 AS g, count(*) AS n, sum(k) AS s FROM t GROUP BY v % 10 ORDER BY 1";
+    let expected =
+        "SELECT v % 10 AS g, count(*) AS n, sum(k) AS s FROM t GROUP BY v % 10 ORDER BY 1";
     let now = rows(&a, expected).await;
     until(&b, "SELECT * FROM sums ORDER BY 1", |r| r == now).await;
 
     // More than fits into one message between nodes.
     run(&a, "CREATE TABLE large (k BIGINT PRIMARY KEY, v BIGINT, w VARCHAR)").await;
-    run(&a, "INSERT INTO large SELECT x, x, repeat('x', 30) FROM generate_series(1, 500000) x").await;
+    run(&a, "INSERT INTO large SELECT x, x, repeat('x', 30) FROM generate_series(1, 500000) x")
+        .await;
     assert_eq!(value(&a, "SELECT count(*) FROM large").await, "500000");
 
     run(&a, "ALTER MATERIALIZED VIEW sums SET PARALLELISM = 3").await;
@@ -34,27 +38,49 @@ async fn tables_and_views_live_on_several_nodes_and_survive_the_loss_of_some() {
     until(&a, "SELECT * FROM sums ORDER BY 1", |r| r == now).await;
 
     // Leadership moves during writes, and no statement fails.
-    let follower = until(&a, "SELECT id FROM eddy_catalog.nodes WHERE state = 'follower' LIMIT 1", |r| r.len() == 1).await[0][0].clone();
+    let follower =
+        until(&a, "SELECT id FROM eddy_catalog.nodes WHERE state = 'follower' LIMIT 1", |r| {
+            r.len() == 1
+        })
+        .await[0][0]
+            .clone();
     let promote = format!("ALTER SYSTEM PROMOTE NODE {follower}");
     let write = async {
         for n in 0..200 {
-            run(&b, &format!("INSERT INTO t VALUES (0, {n}) ON CONFLICT (k) DO UPDATE SET v = excluded.v")).await;
+            run(
+                &b,
+                &format!(
+                    "INSERT INTO t VALUES (0, {n}) ON CONFLICT (k) DO UPDATE SET v = excluded.v"
+                ),
+            )
+            .await;
         }
     };
     tokio::join!(run(&a, &promote), write);
-    until(&a, "SELECT id FROM eddy_catalog.nodes WHERE state = 'leader'", |r| r == [[follower.clone()]]).await;
+    until(&a, "SELECT id FROM eddy_catalog.nodes WHERE state = 'leader'", |r| {
+        r == [[follower.clone()]]
+    })
+    .await;
     run(&b, "DELETE FROM t WHERE k = 0").await;
 
     // The killed node may or may not host the table's DML queue.
     computes.remove(0);
-    run_with_retries(&a, "INSERT INTO t SELECT x, x FROM generate_series(5001, 6000) x ON CONFLICT DO NOTHING").await;
+    run_with_retries(
+        &a,
+        "INSERT INTO t SELECT x, x FROM generate_series(5001, 6000) x ON CONFLICT DO NOTHING",
+    )
+    .await;
     let now = rows(&a, expected).await;
     assert_eq!(value(&a, "SELECT count(*) FROM t").await, "6000");
     until(&b, "SELECT * FROM sums ORDER BY 1", |r| r == now).await;
 
     // The killed member may or may not be the leader.
     metas.remove(0);
-    assert_eq!(value(&a, "SELECT count(*) FROM t").await, "6000", "what is committed can always be read");
+    assert_eq!(
+        value(&a, "SELECT count(*) FROM t").await,
+        "6000",
+        "what is committed can always be read"
+    );
     run_with_retries(&b, "UPDATE t SET v = v + 1 WHERE k <= 100").await;
     run_with_retries(&a, "CREATE MATERIALIZED VIEW top AS SELECT k, v FROM t WHERE k > 5990").await;
     assert_eq!(rows(&a, "SELECT count(*) FROM top").await, [["10"]]);
@@ -68,7 +94,8 @@ async fn sessions_on_several_frontends_change_the_same_rows_one_after_the_other(
     let cluster = TestCluster::new(dir.path(), 1);
     let _meta = cluster.start_metas();
     let _compute = cluster.start("compute", "compute,compactor");
-    let frontends = [cluster.start("frontend-0", "frontend"), cluster.start("frontend-1", "frontend")];
+    let frontends =
+        [cluster.start("frontend-0", "frontend"), cluster.start("frontend-1", "frontend")];
     let a = connect(&frontends[0]).await;
     run(&a, "CREATE TABLE c (k INT PRIMARY KEY, n INT)").await;
     run(&a, "INSERT INTO c VALUES (1, 0), (2, 0)").await;
@@ -93,12 +120,17 @@ async fn sessions_on_several_frontends_change_the_same_rows_one_after_the_other(
 
     let b = connect(&frontends[1]).await;
     run(&a, "BEGIN; UPDATE c SET n = 0 WHERE k = 1").await;
-    let error = b.batch_execute("SELECT * FROM c FOR UPDATE NOWAIT").await.expect_err("the row is locked by another frontend");
+    let error = b
+        .batch_execute("SELECT * FROM c FOR UPDATE NOWAIT")
+        .await
+        .expect_err("the row is locked by another frontend");
     assert_eq!(error.code().map(tokio_postgres::error::SqlState::code), Some("55P03"));
     run(&b, "BEGIN; UPDATE c SET n = 0 WHERE k = 2").await;
     // Each waits for the other. The one whose request arrives last fails.
-    let updates =
-        tokio::join!(a.batch_execute("UPDATE c SET n = 1 WHERE k = 2; COMMIT"), b.batch_execute("UPDATE c SET n = 2 WHERE k = 1; COMMIT"));
+    let updates = tokio::join!(
+        a.batch_execute("UPDATE c SET n = 1 WHERE k = 2; COMMIT"),
+        b.batch_execute("UPDATE c SET n = 2 WHERE k = 1; COMMIT")
+    );
     let (survivor, error, expected) = match updates {
         (Ok(()), Err(error)) => (&a, error, [["1", "0"], ["2", "1"]]),
         (Err(error), Ok(())) => (&b, error, [["1", "2"], ["2", "0"]]),
@@ -133,9 +165,11 @@ async fn shards_move_without_a_failed_statement_and_a_new_cluster_goes_on_from_a
             rows
         });
         let _second = cluster.start("compute-1", "compute,compactor");
-        until(&a, "SELECT count(DISTINCT shard) FROM eddy_catalog.shards", |r| r[0][0] != "0").await;
+        until(&a, "SELECT count(DISTINCT shard) FROM eddy_catalog.shards", |r| r[0][0] != "0")
+            .await;
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let drained = value(&a, "SELECT min(id) FROM eddy_catalog.nodes WHERE roles LIKE 'compute%'").await;
+        let drained =
+            value(&a, "SELECT min(id) FROM eddy_catalog.nodes WHERE roles LIKE 'compute%'").await;
         run(&a, &format!("ALTER SYSTEM DRAIN NODE {drained}")).await;
         drop(first);
         stop.send(()).expect("the writer runs");
@@ -148,7 +182,9 @@ async fn shards_move_without_a_failed_statement_and_a_new_cluster_goes_on_from_a
         run(&a, "DELETE FROM t").await;
     }
     // Nothing is left but the object store.
-    for entry in std::fs::read_dir(dir.path()).expect("lists").flatten().filter(|e| e.file_name() != "store") {
+    for entry in
+        std::fs::read_dir(dir.path()).expect("lists").flatten().filter(|e| e.file_name() != "store")
+    {
         std::fs::remove_dir_all(entry.path()).expect("removes");
     }
     let cluster = TestCluster::new(dir.path(), 1);
@@ -170,7 +206,8 @@ async fn flights_and_nexmark_have_their_results_on_three_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(dir.path(), 1);
     let _meta = cluster.start_metas();
-    let _computes: Vec<NodeProcess> = (0..3).map(|n| cluster.start(&format!("compute-{n}"), "compute,compactor")).collect();
+    let _computes: Vec<NodeProcess> =
+        (0..3).map(|n| cluster.start(&format!("compute-{n}"), "compute,compactor")).collect();
     let frontend = cluster.start("frontend", "frontend");
     let client = connect(&frontend).await;
     run(&client, "SET streaming_parallelism = 6").await;

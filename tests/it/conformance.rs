@@ -25,7 +25,9 @@ struct Case {
 
 impl Case {
     fn is_query(&self) -> bool {
-        !["; ", "INSERT ", "UPDATE", "DELETE ", "MERGE ", "SET "].iter().any(|word| self.sql.contains(word))
+        !["; ", "INSERT ", "UPDATE", "DELETE ", "MERGE ", "SET "]
+            .iter()
+            .any(|word| self.sql.contains(word))
     }
 
     /// Whether it is a query over relations that is answered correctly.
@@ -41,16 +43,23 @@ fn files() -> Vec<PathBuf> {
     if let Some(only) = std::env::var_os("EDDYLINE_CASES") {
         return vec![only.into()];
     }
-    let folder = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance")).expect("the folder");
-    let mut all: Vec<_> =
-        folder.map(|entry| entry.expect("an entry").path()).filter(|path| path.extension().is_some_and(|e| e == "cases")).collect();
+    let folder = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance"))
+        .expect("the folder");
+    let mut all: Vec<_> = folder
+        .map(|entry| entry.expect("an entry").path())
+        .filter(|path| path.extension().is_some_and(|e| e == "cases"))
+        .collect();
     all.sort();
     all
 }
 
 fn cases(file: &Path) -> Vec<Case> {
     let mut all: Vec<Case> = Vec::new();
-    for line in std::fs::read_to_string(file).expect("a file of cases").lines().filter(|line| !line.is_empty()) {
+    for line in std::fs::read_to_string(file)
+        .expect("a file of cases")
+        .lines()
+        .filter(|line| !line.is_empty())
+    {
         match (line.strip_prefix("  "), all.last_mut()) {
             (Some(answer), Some(case)) if case.answer.is_empty() => case.answer = answer.to_owned(),
             (Some(mark), Some(case)) => case.mark = mark.to_owned(),
@@ -66,7 +75,8 @@ fn planned_cases(step: usize) -> Vec<Case> {
 }
 
 fn is_ordered(sql: &str) -> bool {
-    sql.match_indices("ORDER BY").any(|(at, _)| sql[..at].matches('(').count() == sql[..at].matches(')').count())
+    sql.match_indices("ORDER BY")
+        .any(|(at, _)| sql[..at].matches('(').count() == sql[..at].matches(')').count())
 }
 
 /// Floats are compared to 12 digits. `numeric` is compared by value: a case that is about its scale casts it to text.
@@ -74,15 +84,26 @@ fn cell(text: Option<&str>, of: &str) -> String {
     match (text, of) {
         (None, _) => "NULL".into(),
         (Some(text), "float8") => {
-            format!("{:?}", format!("{:.11e}", text.parse::<f64>().expect("a float")).parse::<f64>().expect("a float"))
+            format!(
+                "{:?}",
+                format!("{:.11e}", text.parse::<f64>().expect("a float"))
+                    .parse::<f64>()
+                    .expect("a float")
+            )
         }
-        (Some(text), "numeric") if text.contains('.') => text.trim_end_matches('0').trim_end_matches('.').into(),
+        (Some(text), "numeric") if text.contains('.') => {
+            text.trim_end_matches('0').trim_end_matches('.').into()
+        }
         (Some(text), _) => text.replace('\n', "\\n").replace('\r', "\\r"),
     }
 }
 
 /// The column types and rows of a statement, or its row count.
-async fn result(client: &Client, sql: &str, keeps_order: bool) -> Result<String, tokio_postgres::Error> {
+async fn result(
+    client: &Client,
+    sql: &str,
+    keeps_order: bool,
+) -> Result<String, tokio_postgres::Error> {
     let statement = client.prepare(sql).await?;
     let types = statement.columns().iter().map(|column| match column.type_().name() {
         "varchar" | "bpchar" | "name" | "regtype" | "regclass" => "text",
@@ -96,10 +117,17 @@ async fn result(client: &Client, sql: &str, keeps_order: bool) -> Result<String,
     let (types, mut rows): (Vec<_>, Vec<String>) = (types.collect(), Vec::new());
     for message in client.simple_query(sql).await? {
         match message {
-            SimpleQueryMessage::Row(row) => {
-                rows.push(types.iter().enumerate().map(|(at, of)| cell(row.get(at), of)).collect::<Vec<_>>().join("|"))
+            SimpleQueryMessage::Row(row) => rows.push(
+                types
+                    .iter()
+                    .enumerate()
+                    .map(|(at, of)| cell(row.get(at), of))
+                    .collect::<Vec<_>>()
+                    .join("|"),
+            ),
+            SimpleQueryMessage::CommandComplete(count) if types.is_empty() => {
+                return Ok(count.to_string());
             }
-            SimpleQueryMessage::CommandComplete(count) if types.is_empty() => return Ok(count.to_string()),
             _ => {}
         }
     }
@@ -128,7 +156,8 @@ async fn answer(client: &Client, case: &Case) -> (String, String) {
 }
 
 async fn with_tables() -> (TestServer, Client, tempfile::TempDir) {
-    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
+    let dir =
+        tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, TABLES).await;
@@ -141,7 +170,8 @@ async fn record(reference: &PostgresServer) {
     for file in files() {
         let mut text = String::new();
         for case in cases(&file) {
-            let mark = if case.mark.is_empty() { String::new() } else { format!("  {}\n", case.mark) };
+            let mark =
+                if case.mark.is_empty() { String::new() } else { format!("  {}\n", case.mark) };
             text += &format!("{}\n  {}\n{mark}", case.sql, answer(&client, &case).await.0);
         }
         std::fs::write(file, text).expect("the file is written");
@@ -161,9 +191,19 @@ async fn statements_give_the_answers_of_postgres() {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for case in cases(&file) {
             let (given, message) = answer(&client, &case).await;
-            let leaks = ["DataFusion", "arrow_", "Utf8", "Int32", "Int64", "Float64", "Decimal1", "Decimal2", "\u{1}"]
-                .iter()
-                .any(|word| message.contains(word));
+            let leaks = [
+                "DataFusion",
+                "arrow_",
+                "Utf8",
+                "Int32",
+                "Int64",
+                "Float64",
+                "Decimal1",
+                "Decimal2",
+                "\u{1}",
+            ]
+            .iter()
+            .any(|word| message.contains(word));
             let outcome = match given.as_str() {
                 _ if leaks || given == "error XX000" => "internal",
                 _ if given == case.answer => "right",
@@ -171,10 +211,16 @@ async fn statements_give_the_answers_of_postgres() {
                 _ => "differs",
             };
             *counts.entry(outcome).or_default() += 1;
-            let expected =
-                if matches!(&*case.mark, "" | "refused in a view") { "right" } else { case.mark.split(':').next().unwrap_or_default() };
+            let expected = if matches!(&*case.mark, "" | "refused in a view") {
+                "right"
+            } else {
+                case.mark.split(':').next().unwrap_or_default()
+            };
             if outcome != expected {
-                failures.push(format!("{outcome}: {}\n  PostgreSQL: {}\n  Eddyline:   {given} {message}", case.sql, case.answer));
+                failures.push(format!(
+                    "{outcome}: {}\n  PostgreSQL: {}\n  Eddyline:   {given} {message}",
+                    case.sql, case.answer
+                ));
             }
         }
         println!("{}: {counts:?}", file.file_stem().expect("a name").display());
@@ -196,11 +242,20 @@ async fn parameters_give_the_answers_of_constants() {
     ] {
         let run_as = async |text: &str| {
             run(&client, "BEGIN").await;
-            let messages = client.simple_query(text).await.unwrap_or_else(|error| panic!("{text}: {}", error_text(&error)));
+            let messages = client
+                .simple_query(text)
+                .await
+                .unwrap_or_else(|error| panic!("{text}: {}", error_text(&error)));
             run(&client, "ROLLBACK").await;
-            let cells = |row: &tokio_postgres::SimpleQueryRow| (0..row.len()).map(|at| cell(row.get(at), "")).collect::<Vec<_>>();
-            let mut rows: Vec<_> =
-                messages.iter().filter_map(|m| if let SimpleQueryMessage::Row(row) = m { Some(cells(row)) } else { None }).collect();
+            let cells = |row: &tokio_postgres::SimpleQueryRow| {
+                (0..row.len()).map(|at| cell(row.get(at), "")).collect::<Vec<_>>()
+            };
+            let mut rows: Vec<_> = messages
+                .iter()
+                .filter_map(|m| {
+                    if let SimpleQueryMessage::Row(row) = m { Some(cells(row)) } else { None }
+                })
+                .collect();
             rows.sort();
             rows
         };
@@ -214,13 +269,19 @@ async fn parameters_give_the_answers_of_constants() {
 async fn no_optimizer_rule_changes_an_answer() {
     let (_server, client, _dir) = with_tables().await;
     let all = planned_cases(sized(40, 1, 1));
-    let without = rules::LOGICAL.iter().chain(&rules::PHYSICAL).map(|rule| format!("SET eddy_disabled_rule = '{rule}'"));
+    let without = rules::LOGICAL
+        .iter()
+        .chain(&rules::PHYSICAL)
+        .map(|rule| format!("SET eddy_disabled_rule = '{rule}'"));
     let mut failures = Vec::new();
     for setting in without.chain(["SET eddy_optimizer = off".to_owned()]) {
         run(&client, &setting).await;
         for case in &all {
             let (given, message) = answer(&client, case).await;
-            failures.extend((given != case.answer).then(|| format!("{setting}: {}\n  {given} {message}", case.sql)));
+            failures.extend(
+                (given != case.answer)
+                    .then(|| format!("{setting}: {}\n  {given} {message}", case.sql)),
+            );
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -237,23 +298,53 @@ async fn views_equal_their_queries_under_changes() {
         for (number, case) in batch.iter().enumerate() {
             let width = case.answer.split(' ').next().unwrap_or_default().split('|').count();
             let columns: Vec<String> = (0..width).map(|at| format!("c{at}")).collect();
-            match client.batch_execute(&format!("CREATE MATERIALIZED VIEW v{number} ({}) AS {}", columns.join(", "), case.sql)).await {
-                Ok(()) if case.mark.is_empty() => views.push((format!("SELECT * FROM v{number}"), &case.sql)),
-                Err(error) if !case.mark.is_empty() && matches!(error.code().map(|state| state.code()), Some("0A000" | "42883")) => {}
-                other => failures.push(format!("create: {}\n  {:?}", case.sql, other.map_err(|error| error_text(&error)))),
+            match client
+                .batch_execute(&format!(
+                    "CREATE MATERIALIZED VIEW v{number} ({}) AS {}",
+                    columns.join(", "),
+                    case.sql
+                ))
+                .await
+            {
+                Ok(()) if case.mark.is_empty() => {
+                    views.push((format!("SELECT * FROM v{number}"), &case.sql))
+                }
+                Err(error)
+                    if !case.mark.is_empty()
+                        && matches!(
+                            error.code().map(|state| state.code()),
+                            Some("0A000" | "42883")
+                        ) => {}
+                other => failures.push(format!(
+                    "create: {}\n  {:?}",
+                    case.sql,
+                    other.map_err(|error| error_text(&error))
+                )),
             }
         }
-        let postgres = if let Some(reference) = &reference { Some(reference.connect("conformance_views").await) } else { None };
-        for (ours, theirs) in [("FLUSH", TABLES)].into_iter().chain(CHANGES.split("\n\n").map(|change| (change, change))) {
+        let postgres = if let Some(reference) = &reference {
+            Some(reference.connect("conformance_views").await)
+        } else {
+            None
+        };
+        for (ours, theirs) in [("FLUSH", TABLES)]
+            .into_iter()
+            .chain(CHANGES.split("\n\n").map(|change| (change, change)))
+        {
             run(&client, ours).await;
             if let Some(postgres) = &postgres {
                 run(postgres, theirs).await;
             }
             for (view, sql) in std::mem::take(&mut views) {
-                let stored = result(&client, &view, false).await.map_err(|error| error_text(&error));
-                match result(postgres.as_ref().unwrap_or(&client), sql, false).await.map_err(|error| error_text(&error)) {
+                let stored =
+                    result(&client, &view, false).await.map_err(|error| error_text(&error));
+                match result(postgres.as_ref().unwrap_or(&client), sql, false)
+                    .await
+                    .map_err(|error| error_text(&error))
+                {
                     Ok(computed) if stored.as_ref() == Ok(&computed) => views.push((view, sql)),
-                    computed => failures.push(format!("view: {sql}\n  query: {computed:?}\n  view:  {stored:?}")),
+                    computed => failures
+                        .push(format!("view: {sql}\n  query: {computed:?}\n  view:  {stored:?}")),
                 }
             }
         }

@@ -5,7 +5,9 @@
 mod redaction;
 
 use crate::harness::cluster::{TestCluster, connect};
-use crate::harness::{TIMEOUT, TestServer, free_address, program, refused, rows, run, until, value};
+use crate::harness::{
+    TIMEOUT, TestServer, free_address, program, refused, rows, run, until, value,
+};
 use crate::passwords::{login, send};
 use eddyline_protocol::connector::options::{self, OptionType};
 use std::io::{Read, Write};
@@ -28,7 +30,10 @@ struct Mock {
 impl Mock {
     fn start(answer: fn(&str) -> String) -> Mock {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let mock = Mock { address: listener.local_addr().expect("an address").to_string(), received: Arc::default() };
+        let mock = Mock {
+            address: listener.local_addr().expect("an address").to_string(),
+            received: Arc::default(),
+        };
         let received = mock.received.clone();
         std::thread::spawn(move || {
             for mut socket in listener.incoming().flatten() {
@@ -49,7 +54,8 @@ impl Mock {
     /// Agrees to every command, and has no keys.
     fn redis() -> Mock {
         Mock::start(|request| {
-            let reply = |command: &str| if command.contains("\r\nGET\r\n") { "$-1\r\n" } else { "+OK\r\n" };
+            let reply =
+                |command: &str| if command.contains("\r\nGET\r\n") { "$-1\r\n" } else { "+OK\r\n" };
             format!("\r\n{request}").split("\r\n*").skip(1).map(reply).collect()
         })
     }
@@ -57,8 +63,14 @@ impl Mock {
     /// Refuses every request, and repeats its credentials in the reply.
     fn refusing() -> Mock {
         Mock::start(|request| {
-            let said = request.lines().find(|line| line.starts_with("authorization: Bearer")).unwrap_or_default();
-            format!("HTTP/1.1 401 Unauthorized\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{said}", said.len())
+            let said = request
+                .lines()
+                .find(|line| line.starts_with("authorization: Bearer"))
+                .unwrap_or_default();
+            format!(
+                "HTTP/1.1 401 Unauthorized\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{said}",
+                said.len()
+            )
         })
     }
 
@@ -89,7 +101,10 @@ async fn denied(client: &Client, sql: &str) -> String {
 /// Waits until a source or sink says why it does not open.
 async fn shows(client: &Client, table: &str, name: &str, reason: &str) {
     let sql = format!("SELECT status, last_error FROM eddy_catalog.{table} WHERE name = '{name}'");
-    until(client, &sql, |rows| rows.iter().any(|row| row[0] == "retrying" && row[1].contains(reason))).await;
+    until(client, &sql, |rows| {
+        rows.iter().any(|row| row[0] == "retrying" && row[1].contains(reason))
+    })
+    .await;
 }
 
 /// The root of `dir` is outside the server's `--file-roots`.
@@ -99,7 +114,13 @@ async fn changed_secrets_are_checked_again(root: &Client, dir: &Path) {
     write(&dir.join("shut/a.csv"), "line\nshut\n");
     let dir = dir.display();
     run(root, USER).await;
-    run(root, &format!("CREATE SECRET source AS '{dir}/open/*.csv'; CREATE SECRET target AS '{dir}/open/out/'")).await;
+    run(
+        root,
+        &format!(
+            "CREATE SECRET source AS '{dir}/open/*.csv'; CREATE SECRET target AS '{dir}/open/out/'"
+        ),
+    )
+    .await;
     run(root, "CREATE TABLE lines (line text) WITH (connector = 'file', path = SECRET source) FORMAT PLAIN ENCODE CSV").await;
     run(root, "CREATE SINK copy FROM lines WITH (connector = 'file', path = SECRET target, force_append_only = 'true', rollover_seconds = 0) FORMAT PLAIN ENCODE JSON").await;
     until(root, "SELECT line FROM lines", |rows| rows == [["open"]]).await;
@@ -108,14 +129,23 @@ async fn changed_secrets_are_checked_again(root: &Client, dir: &Path) {
             run(root, &format!("ALTER {statement}")).await;
         }
         // Another limit, so that the options differ even if a node misses the pause.
-        for statement in
-            ["TABLE lines SET source_rate_limit = 1000", "SINK copy SET sink_rate_limit = 1000", "TABLE lines RESUME", "SINK copy RESUME"]
-        {
+        for statement in [
+            "TABLE lines SET source_rate_limit = 1000",
+            "SINK copy SET sink_rate_limit = 1000",
+            "TABLE lines RESUME",
+            "SINK copy RESUME",
+        ] {
             run(root, &format!("ALTER {statement}")).await;
         }
     };
 
-    run(root, &format!("ALTER SECRET source AS '{dir}/shut/*.csv'; ALTER SECRET target AS '{dir}/shut/out/'")).await;
+    run(
+        root,
+        &format!(
+            "ALTER SECRET source AS '{dir}/shut/*.csv'; ALTER SECRET target AS '{dir}/shut/out/'"
+        ),
+    )
+    .await;
     reopen().await;
     shows(root, "sources", "lines", "in none of the folders").await;
     shows(root, "sinks", "copy", "in none of the folders").await;
@@ -123,23 +153,45 @@ async fn changed_secrets_are_checked_again(root: &Client, dir: &Path) {
     // The owner's current privileges apply, and a denied connector keeps retrying.
     run(root, "ALTER TABLE lines OWNER TO u").await;
     shows(root, "sources", "lines", "permission denied for secret source").await;
-    run(root, &format!("GRANT USAGE ON SECRET source TO u; ALTER SECRET source AS '{dir}/open/*.csv'")).await;
+    run(
+        root,
+        &format!("GRANT USAGE ON SECRET source TO u; ALTER SECRET source AS '{dir}/open/*.csv'"),
+    )
+    .await;
     shows(root, "sources", "lines", "the server's own access").await;
-    run(root, &format!("ALTER SECRET source AS 's3://b/*.csv?anonymous=true&endpoint=http://{}'", store.address)).await;
+    run(
+        root,
+        &format!(
+            "ALTER SECRET source AS 's3://b/*.csv?anonymous=true&endpoint=http://{}'",
+            store.address
+        ),
+    )
+    .await;
     shows(root, "sources", "lines", "not among those that users may read").await;
     assert_eq!(store.received(), "");
 
     write(Path::new(&format!("{dir}/open/b.csv")), "line\nlater\n");
-    run(root, &format!("ALTER SECRET source AS '{dir}/open/*.csv'; ALTER TABLE lines OWNER TO root")).await;
+    run(
+        root,
+        &format!("ALTER SECRET source AS '{dir}/open/*.csv'; ALTER TABLE lines OWNER TO root"),
+    )
+    .await;
     until(root, "SELECT line FROM lines ORDER BY 1", |rows| rows == [["later"], ["open"]]).await;
-    until(root, "SELECT DISTINCT status FROM eddy_catalog.sources WHERE name = 'lines'", |rows| rows == [["running"]]).await;
+    until(root, "SELECT DISTINCT status FROM eddy_catalog.sources WHERE name = 'lines'", |rows| {
+        rows == [["running"]]
+    })
+    .await;
     assert!(!Path::new(&format!("{dir}/shut/out")).exists());
 }
 
 #[tokio::test]
 async fn a_connector_is_authorized_each_time_it_opens() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = TestServer::start_with(&dir.path().join("data"), &["--file-roots", &dir.path().join("open").display().to_string()], &[]);
+    let server = TestServer::start_with(
+        &dir.path().join("data"),
+        &["--file-roots", &dir.path().join("open").display().to_string()],
+        &[],
+    );
     changed_secrets_are_checked_again(&server.connect().await, dir.path()).await;
 }
 
@@ -149,9 +201,17 @@ async fn a_connector_is_authorized_on_a_cluster() {
     let cluster = TestCluster::new(dir.path(), 1);
     let _metas = cluster.start_metas();
     let roots = dir.path().join("open").display().to_string();
-    let start =
-        |name, roles| TestCluster::await_ready(cluster.spawn_command(program(), name, roles, &free_address(), &["--file-roots", &roots]));
-    let nodes = [start("one", "compute,compactor"), start("two", "compute"), start("front", "frontend")];
+    let start = |name, roles| {
+        TestCluster::await_ready(cluster.spawn_command(
+            program(),
+            name,
+            roles,
+            &free_address(),
+            &["--file-roots", &roots],
+        ))
+    };
+    let nodes =
+        [start("one", "compute,compactor"), start("two", "compute"), start("front", "frontend")];
     changed_secrets_are_checked_again(&connect(&nodes[2]).await, dir.path()).await;
 }
 
@@ -163,17 +223,27 @@ async fn every_file_that_an_option_names_follows_the_file_rules() {
     write(&dir.path().join("shut/r.avsc"), schema);
     write(&dir.path().join("open/r.avsc"), schema);
     write(&dir.path().join("shut/m.proto"), "syntax = \"proto3\"; message M { int32 a = 1; }");
-    write(&dir.path().join("open/n.proto"), "syntax = \"proto3\"; import \"shut/m.proto\"; message N { M m = 1; }");
-    std::fs::File::create(at("open/huge.avsc")).and_then(|file| file.set_len(4 << 30)).expect("a sparse file");
-    let server = TestServer::start_with(&dir.path().join("data"), &["--file-roots", &at("open")], &[]);
+    write(
+        &dir.path().join("open/n.proto"),
+        "syntax = \"proto3\"; import \"shut/m.proto\"; message N { M m = 1; }",
+    );
+    std::fs::File::create(at("open/huge.avsc"))
+        .and_then(|file| file.set_len(4 << 30))
+        .expect("a sparse file");
+    let server =
+        TestServer::start_with(&dir.path().join("data"), &["--file-roots", &at("open")], &[]);
     let root = server.connect().await;
     run(&root, USER).await;
     let user = login(&server, "u", "u").await.expect("u");
     run(&root, "CREATE TABLE log (a int) APPEND ONLY; GRANT SELECT ON log TO u").await;
     let other = Mock::refusing();
     let (host, port) = other.address.split_once(':').expect("an address");
-    let kafka = format!("connector = 'kafka', topic = 't', properties.bootstrap.server = '{}'", other.address);
-    let statements = |option: &str, path: &str| match option {
+    let kafka = format!(
+        "connector = 'kafka', topic = 't', properties.bootstrap.server = '{}'",
+        other.address
+    );
+    let statements = |option: &str, path: &str| {
+        match option {
         "schema.location" => ["SOURCE u.s (a int)", "SOURCE u.s (*)", "SINK u.s FROM log"]
             .map(|what| format!("CREATE {what} WITH ({kafka}) FORMAT PLAIN ENCODE AVRO (schema.location = '{path}')"))
             .to_vec(),
@@ -200,6 +270,7 @@ async fn every_file_that_an_option_names_follows_the_file_rules() {
              properties.sasl.oauthbearer.client.secret = 'b', {option} = '{path}') FORMAT PLAIN ENCODE JSON"
         )],
         _ => vec![format!("CREATE SOURCE u.s (a int) WITH ({kafka}, {option} = '{path}') FORMAT PLAIN ENCODE JSON")],
+    }
     };
     for option in options::all().filter(|option| option.value == OptionType::File) {
         for sql in statements(option.name, &at("shut/r.avsc")) {
@@ -216,8 +287,13 @@ async fn every_file_that_an_option_names_follows_the_file_rules() {
         .await;
     assert_eq!(other.received(), "");
 
-    let endless = Mock::start(|_| format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{}", 4u64 << 30, " ".repeat(17 << 20)));
-    let sql = format!("CREATE SOURCE s (*) WITH ({kafka}) FORMAT PLAIN ENCODE AVRO (schema.registry = 'http://{}')", endless.address);
+    let endless = Mock::start(|_| {
+        format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{}", 4u64 << 30, " ".repeat(17 << 20))
+    });
+    let sql = format!(
+        "CREATE SOURCE s (*) WITH ({kafka}) FORMAT PLAIN ENCODE AVRO (schema.registry = 'http://{}')",
+        endless.address
+    );
     assert_eq!(refused(&root, &sql).await.0, "53200");
 }
 
@@ -225,11 +301,18 @@ async fn every_file_that_an_option_names_follows_the_file_rules() {
 async fn wildcards_follow_no_link_out_and_enter_no_folder_with_an_underscore() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = dir.path().join("open");
-    for (name, n) in [("open/in/a.json", 1), ("open/in/_temporary/0/a.json", 1), ("open/in/_k=1/b.json", 2), ("open/c", 3), ("shut/d", 4)] {
+    for (name, n) in [
+        ("open/in/a.json", 1),
+        ("open/in/_temporary/0/a.json", 1),
+        ("open/in/_k=1/b.json", 2),
+        ("open/c", 3),
+        ("shut/d", 4),
+    ] {
         write(&dir.path().join(name), &format!("{{\"n\": {n}}}\n"));
     }
     std::os::unix::fs::symlink(open.join("c"), open.join("in/inside.json")).expect("a link");
-    std::os::unix::fs::symlink(dir.path().join("shut/d"), open.join("in/away.json")).expect("a link");
+    std::os::unix::fs::symlink(dir.path().join("shut/d"), open.join("in/away.json"))
+        .expect("a link");
     let open = open.display().to_string();
     let server = TestServer::start_with(&dir.path().join("data"), &["--file-roots", &open], &[]);
     let root = server.connect().await;
@@ -249,9 +332,17 @@ async fn wildcards_follow_no_link_out_and_enter_no_folder_with_an_underscore() {
     run(&root, &table("again", "out/**")).await;
     until(&root, "SELECT n FROM again ORDER BY n", |rows| rows == [["1"], ["2"], ["3"]]).await;
     write(&dir.path().join("open/in/z.json"), "{\"n\": 5}\n");
-    until(&root, "SELECT n FROM again ORDER BY n", |rows| rows == [["1"], ["2"], ["3"], ["5"]]).await;
-    let errors = until(&root, "SELECT source_position::text, sqlstate FROM eddy_catalog.errors", |rows| !rows.is_empty()).await;
-    assert!(errors.len() == 1 && errors[0][0].contains("away.json") && errors[0][1] == "42501", "{errors:?}");
+    until(&root, "SELECT n FROM again ORDER BY n", |rows| rows == [["1"], ["2"], ["3"], ["5"]])
+        .await;
+    let errors =
+        until(&root, "SELECT source_position::text, sqlstate FROM eddy_catalog.errors", |rows| {
+            !rows.is_empty()
+        })
+        .await;
+    assert!(
+        errors.len() == 1 && errors[0][0].contains("away.json") && errors[0][1] == "42501",
+        "{errors:?}"
+    );
 }
 
 #[tokio::test]
@@ -259,15 +350,24 @@ async fn the_region_and_the_bucket_do_not_choose_the_host() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Mock::refusing();
     let other = Mock::refusing();
-    let server = TestServer::start_with(dir.path(), &["--store-endpoints", &format!("http://{}", store.address)], &[]);
+    let server = TestServer::start_with(
+        dir.path(),
+        &["--store-endpoints", &format!("http://{}", store.address)],
+        &[],
+    );
     run(&server.connect().await, USER).await;
     let user = login(&server, "u", "u").await.expect("u");
     let port = other.address.split_once(':').expect("an address").1;
     for path in [
         format!("s3://b/a.csv?anonymous=true&region=x@{}/", other.address),
-        format!("s3://localhost:{port}#/a.csv?anonymous=true&virtual_host_style=true&endpoint=http://{}", store.address),
+        format!(
+            "s3://localhost:{port}#/a.csv?anonymous=true&virtual_host_style=true&endpoint=http://{}",
+            store.address
+        ),
     ] {
-        let sql = format!("CREATE TABLE u.s (a int) WITH (connector = 'file', path = '{path}') FORMAT PLAIN ENCODE CSV");
+        let sql = format!(
+            "CREATE TABLE u.s (a int) WITH (connector = 'file', path = '{path}') FORMAT PLAIN ENCODE CSV"
+        );
         assert_eq!(refused(&user, &sql).await.0, "22023", "{path}");
     }
     let sql = format!(
@@ -290,32 +390,64 @@ async fn the_credentials_of_a_connection_stay_with_its_address() {
     let away = Mock::redis();
     let (host, port) = away.address.split_once(':').expect("an address");
     let moved = format!("redis.url = 'redis://{}'", away.address);
-    for (name, password) in [("inline", format!("'{MARKER}'")), ("sealed", "SECRET word".to_owned())] {
+    for (name, password) in
+        [("inline", format!("'{MARKER}'")), ("sealed", "SECRET word".to_owned())]
+    {
         let connections = [
-            (name.to_owned(), format!("redis.url = 'redis://{}', redis.password = {password}", home.address)),
-            (format!("{name}_http"), format!("url = 'http://{}', http.header.authorization = {password}", home.address)),
+            (
+                name.to_owned(),
+                format!("redis.url = 'redis://{}', redis.password = {password}", home.address),
+            ),
+            (
+                format!("{name}_http"),
+                format!("url = 'http://{}', http.header.authorization = {password}", home.address),
+            ),
             (
                 format!("{name}_sql"),
-                format!("host = '{host}', port = {}, user = 'a', password = {password}", &home.address[host.len() + 1..]),
+                format!(
+                    "host = '{host}', port = {}, user = 'a', password = {password}",
+                    &home.address[host.len() + 1..]
+                ),
             ),
-            (format!("{name}_kafka"), format!("properties.bootstrap.server = '{}', properties.sasl.password = {password}", home.address)),
+            (
+                format!("{name}_kafka"),
+                format!(
+                    "properties.bootstrap.server = '{}', properties.sasl.password = {password}",
+                    home.address
+                ),
+            ),
         ];
         for (name, options) in connections {
             run(&root, &format!("CREATE CONNECTION {name} WITH ({options}); GRANT USAGE ON CONNECTION {name} TO u")).await;
         }
-        let sink = |options: &str| format!("CREATE SINK u.{name} FROM t WITH (primary_key = 'id', {options})");
+        let sink = |options: &str| {
+            format!("CREATE SINK u.{name} FROM t WITH (primary_key = 'id', {options})")
+        };
         for options in [
             format!("connector = 'redis', type = 'upsert', connection = {name}, {moved}"),
-            format!("connector = 'http', type = 'debezium', connection = {name}_http, url = 'http://{}'", away.address),
-            format!("connector = 'http', type = 'debezium', connection = {name}_http, http.header.host = 'localhost'"),
-            format!("connector = 'postgres', type = 'upsert', connection = {name}_sql, database = 'd', table = 't', port = {port}"),
+            format!(
+                "connector = 'http', type = 'debezium', connection = {name}_http, url = 'http://{}'",
+                away.address
+            ),
+            format!(
+                "connector = 'http', type = 'debezium', connection = {name}_http, http.header.host = 'localhost'"
+            ),
+            format!(
+                "connector = 'postgres', type = 'upsert', connection = {name}_sql, database = 'd', table = 't', port = {port}"
+            ),
             format!(
                 "connector = 'kafka', type = 'upsert', connection = {name}_kafka, topic = 't', properties.bootstrap.server = '{host}:{port}'"
             ),
         ] {
             assert!(denied(&user, &sink(&options)).await.contains("stays with its address"));
         }
-        run(&user, &sink(&format!("connector = 'redis', type = 'upsert', connection = {name}, ttl = '1h'"))).await;
+        run(
+            &user,
+            &sink(&format!(
+                "connector = 'redis', type = 'upsert', connection = {name}, ttl = '1h'"
+            )),
+        )
+        .await;
         denied(&user, &format!("ALTER SINK u.{name} SET ({moved})")).await;
 
         run(&root, &format!("REVOKE USAGE ON CONNECTION {name} FROM u")).await;
@@ -325,7 +457,8 @@ async fn the_credentials_of_a_connection_stay_with_its_address() {
         run(&root, &format!("DROP CONNECTION {name}")).await;
         run(&user, &format!("CREATE CONNECTION {name} WITH ({moved})")).await;
         denied(&user, &format!("ALTER SINK u.{name} SET ({moved})")).await;
-        run(&user, &format!("ALTER SINK u.{name} SET ({moved}, redis.password = 'own-{name}')")).await;
+        run(&user, &format!("ALTER SINK u.{name} SET ({moved}, redis.password = 'own-{name}')"))
+            .await;
         away.wait_for(&format!("own-{name}")).await;
     }
     assert!(home.received().contains(MARKER) && !away.received().contains(MARKER));
@@ -356,20 +489,32 @@ async fn embeddings_are_authorized_each_time_they_open() {
 async fn an_option_without_effect_raises_a_warning() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(&dir.path().join("data"));
-    let (client, mut connection) = tokio_postgres::connect(&format!("postgres://root@{}/dev", server.pg), NoTls).await.expect("connects");
+    let (client, mut connection) =
+        tokio_postgres::connect(&format!("postgres://root@{}/dev", server.pg), NoTls)
+            .await
+            .expect("connects");
     let warnings = Arc::new(Mutex::new(Vec::new()));
     let noted = warnings.clone();
     tokio::spawn(async move {
         while let Some(Ok(message)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
             if let AsyncMessage::Notice(notice) = message {
-                noted.lock().expect("no panic").push(format!("{} {}", notice.severity(), notice.message()));
+                noted.lock().expect("no panic").push(format!(
+                    "{} {}",
+                    notice.severity(),
+                    notice.message()
+                ));
             }
         }
     });
     let folder = dir.path().join("files").display().to_string();
-    std::fs::create_dir(&folder).and_then(|()| std::fs::write(format!("{folder}/rows.csv"), "n\n")).expect("a file");
+    std::fs::create_dir(&folder)
+        .and_then(|()| std::fs::write(format!("{folder}/rows.csv"), "n\n"))
+        .expect("a file");
     for (sql, ignored) in [
-        ("CREATE TABLE a (n int) APPEND ONLY WITH (connector = 'webhook') FORMAT PLAIN ENCODE JSON (time.unit = 'seconds')", vec![]),
+        (
+            "CREATE TABLE a (n int) APPEND ONLY WITH (connector = 'webhook') FORMAT PLAIN ENCODE JSON (time.unit = 'seconds')",
+            vec![],
+        ),
         (
             "CREATE TABLE b (n int) WITH (connector = 'webhook', signature.prefix = 'x') FORMAT PLAIN ENCODE JSON (strict = 'true')",
             vec!["signature.prefix", "strict"],
@@ -391,12 +536,20 @@ async fn an_option_without_effect_raises_a_warning() {
             ),
             vec!["force_append_only", "primary_key"],
         ),
-        ("CREATE SINK f FROM a WITH (connector = 'blackhole', sink_rate_limit = 1)", vec!["sink_rate_limit"]),
+        (
+            "CREATE SINK f FROM a WITH (connector = 'blackhole', sink_rate_limit = 1)",
+            vec!["sink_rate_limit"],
+        ),
     ] {
         run(&client, sql).await;
         let said = std::mem::take(&mut *warnings.lock().expect("no panic"));
-        let fits = |(said, name): (&String, &&str)| said.starts_with(&format!("WARNING option \"{name}\" is ignored"));
-        assert!(said.len() == ignored.len() && said.iter().zip(&ignored).all(fits), "{sql}: {said:?}");
+        let fits = |(said, name): (&String, &&str)| {
+            said.starts_with(&format!("WARNING option \"{name}\" is ignored"))
+        };
+        assert!(
+            said.len() == ignored.len() && said.iter().zip(&ignored).all(fits),
+            "{sql}: {said:?}"
+        );
     }
 }
 
@@ -420,11 +573,21 @@ async fn a_webhook_table_with_one_jsonb_column_stores_the_body() {
         for table in ["wh", "stamped"] {
             let answer = send(&server, &format!("/v1/webhooks/{table}"), "", body).await;
             assert!(answer.starts_with("HTTP/1.1 200"), "{body}: {answer}");
-            assert_eq!(value(&root, &format!("SELECT string_agg(data::text, ' | ' ORDER BY data) FROM {table}")).await, stored);
+            assert_eq!(
+                value(
+                    &root,
+                    &format!("SELECT string_agg(data::text, ' | ' ORDER BY data) FROM {table}")
+                )
+                .await,
+                stored
+            );
             run(&root, &format!("DELETE FROM {table}")).await;
         }
     }
     assert!(send(&server, "/v1/webhooks/wh", "", r#"{"a":"#).await.starts_with("HTTP/1.1 400"));
     send(&server, "/v1/webhooks/stamped", "", r#"{"kind":"push"}"#).await;
-    assert_eq!(rows(&root, "SELECT kind, data, at IS NULL FROM stamped").await, [["push", r#"{"kind": "push"}"#, "f"]]);
+    assert_eq!(
+        rows(&root, "SELECT kind, data, at IS NULL FROM stamped").await,
+        [["push", r#"{"kind": "push"}"#, "f"]]
+    );
 }

@@ -18,12 +18,20 @@ fn config(path: &str) -> String {
 fn queries() -> Vec<(String, String)> {
     let mut all = Vec::new();
     for name in ["overview", "health", "streaming", "storage", "meta", "serving", "cdc"] {
-        let dashboard: Value = serde_json::from_str(&config(&format!("grafana/{name}.json"))).expect("JSON");
+        let dashboard: Value =
+            serde_json::from_str(&config(&format!("grafana/{name}.json"))).expect("JSON");
         for panel in dashboard["panels"].as_array().expect("panels") {
             for target in panel["targets"].as_array().expect("targets") {
                 let query = target["expr"].as_str().expect("a query");
-                assert!(panel["description"].is_string() && query.contains("$instance") && !query.contains("vector(0)"), "{panel}");
-                let query = ["$job", "$instance", "$name"].iter().fold(query.to_owned(), |query, variable| query.replace(variable, ".*"));
+                assert!(
+                    panel["description"].is_string()
+                        && query.contains("$instance")
+                        && !query.contains("vector(0)"),
+                    "{panel}"
+                );
+                let query = ["$job", "$instance", "$name"]
+                    .iter()
+                    .fold(query.to_owned(), |query, variable| query.replace(variable, ".*"));
                 all.push((format!("{name}: {}", panel["title"]), query));
             }
         }
@@ -43,9 +51,21 @@ async fn busy_server(dir: &Path) -> TestServer {
     run(&client, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
     run(&client, "CREATE MATERIALIZED VIEW s AS SELECT v, count(*) AS n FROM t GROUP BY v").await;
     run(&client, "CREATE TABLE e (ts TIMESTAMP, WATERMARK FOR ts AS ts) APPEND ONLY; INSERT INTO e VALUES (now())").await;
-    run(&client, "CREATE TABLE copy (k BIGINT PRIMARY KEY, v BIGINT); CREATE SINK out INTO copy FROM t").await;
+    run(
+        &client,
+        "CREATE TABLE copy (k BIGINT PRIMARY KEY, v BIGINT); CREATE SINK out INTO copy FROM t",
+    )
+    .await;
     for round in 0..3 {
-        run(&client, &format!("INSERT INTO t SELECT x, x % 10 FROM generate_series({}, {}) x", round * 100, round * 100 + 99)).await;
+        run(
+            &client,
+            &format!(
+                "INSERT INTO t SELECT x, x % 10 FROM generate_series({}, {}) x",
+                round * 100,
+                round * 100 + 99
+            ),
+        )
+        .await;
         run(&client, "SELECT * FROM s").await;
     }
     assert_eq!(request(&server, "GET", "/v1/jobs", None).0, 200);
@@ -80,8 +100,17 @@ async fn every_metric_of_dashboards_and_alerts_exists() {
 fn alert_rules_pass_promtool() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("config");
     for arguments in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts_test.yml"]] {
-        let output = Command::new("promtool").args(arguments).current_dir(&folder).output().expect("promtool runs");
-        assert!(output.status.success(), "{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let output = Command::new("promtool")
+            .args(arguments)
+            .current_dir(&folder)
+            .output()
+            .expect("promtool runs");
+        assert!(
+            output.status.success(),
+            "{}{}",
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
 }
 
@@ -101,10 +130,15 @@ async fn a_hundred_jobs_have_few_series() {
     assert!((500..5000).contains(&series), "{series} series");
     println!("{series} series for 100 jobs");
     if nightly() {
-        let mut check =
-            Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let mut check = Command::new("promtool")
+            .args(["check", "metrics"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn();
         let check = check.as_mut().expect("promtool runs");
-        std::io::Write::write_all(&mut check.stdin.take().expect("a pipe"), text.as_bytes()).expect("it reads");
+        std::io::Write::write_all(&mut check.stdin.take().expect("a pipe"), text.as_bytes())
+            .expect("it reads");
         assert!(check.wait().expect("it ends").success(), "promtool check metrics finds something");
     }
 }
@@ -121,7 +155,9 @@ async fn every_panel_has_data() {
     let deadline = Instant::now() + TIMEOUT;
     let mut open = queries();
     // They need a broker or a database.
-    open.retain(|(_, query)| !query.contains("eddyline_cdc_") && !query.contains("eddyline_source_lag_messages"));
+    open.retain(|(_, query)| {
+        !query.contains("eddyline_cdc_") && !query.contains("eddyline_source_lag_messages")
+    });
     for round in 0.. {
         run(&client, &format!("INSERT INTO t VALUES ({}, 1)", 1000 + round)).await;
         request(&server, "GET", "/v1/jobs", None);
@@ -131,9 +167,18 @@ async fn every_panel_has_data() {
             continue;
         }
         open.retain(|(_, query)| {
-            let path: String =
-                query.bytes().map(|b| if b.is_ascii_alphanumeric() { (b as char).to_string() } else { format!("%{b:02X}") }).collect();
-            let (status, body) = request_to(address, "GET", &format!("/api/v1/query?query={path}"), None);
+            let path: String = query
+                .bytes()
+                .map(|b| {
+                    if b.is_ascii_alphanumeric() {
+                        (b as char).to_string()
+                    } else {
+                        format!("%{b:02X}")
+                    }
+                })
+                .collect();
+            let (status, body) =
+                request_to(address, "GET", &format!("/api/v1/query?query={path}"), None);
             let answer: Value = serde_json::from_str(&body).unwrap_or_default();
             assert!(status == 200 || status == 503, "{query}: {body}");
             let series = answer["data"]["result"].as_array().cloned().unwrap_or_default();

@@ -9,13 +9,24 @@ async fn script(client: &Client, lines: &str) {
     for line in lines.lines().map(str::trim) {
         let (sql, expected) = line.split_once(" => ").unwrap_or((line, ""));
         let cells = |message: &SimpleQueryMessage| match message {
-            SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|at| row.get(at).unwrap_or("NULL")).collect::<Vec<_>>().join("|")),
+            SimpleQueryMessage::Row(row) => Some(
+                (0..row.len())
+                    .map(|at| row.get(at).unwrap_or("NULL"))
+                    .collect::<Vec<_>>()
+                    .join("|"),
+            ),
             _ => None,
         };
-        match client.simple_query(sql).await.map(|all| all.iter().filter_map(cells).collect::<Vec<_>>().join("; ")) {
+        match client
+            .simple_query(sql)
+            .await
+            .map(|all| all.iter().filter_map(cells).collect::<Vec<_>>().join("; "))
+        {
             Ok(rows) if rows == expected => {}
             Err(error) if error.code().is_some_and(|state| state.code() == expected) => {}
-            other => failures.push(format!("{line}\n  {:?}", other.map_err(|error| error_text(&error)))),
+            other => {
+                failures.push(format!("{line}\n  {:?}", other.map_err(|error| error_text(&error))))
+            }
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -102,7 +113,10 @@ async fn clients_have_their_time_zones_and_views_keep_theirs() {
     script(&client, lines).await;
     let address: std::net::IpAddr = "2001:db8::1".parse().unwrap();
     let row = client.query_one("SELECT $1::inet + 1, host($1)", &[&address]).await.unwrap();
-    assert_eq!((row.get::<_, std::net::IpAddr>(0).to_string().as_str(), row.get(1)), ("2001:db8::2", "2001:db8::1"));
+    assert_eq!(
+        (row.get::<_, std::net::IpAddr>(0).to_string().as_str(), row.get(1)),
+        ("2001:db8::2", "2001:db8::1")
+    );
 }
 
 #[tokio::test]
@@ -112,10 +126,17 @@ async fn lengths_hold_in_arrays_and_copies_and_default_may_name_a_generated_colu
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (a int, twice int GENERATED ALWAYS AS (a * 2) STORED, tags varchar(2)[], code char(3))").await;
     assert_eq!(refused(&client, "INSERT INTO t (tags) VALUES ('{ab,abc}')").await.0, "22001");
-    assert_eq!(refused(&client, "INSERT INTO t (a, twice) VALUES (1, DEFAULT), (2, 5)").await.0, "428C9");
+    assert_eq!(
+        refused(&client, "INSERT INTO t (a, twice) VALUES (1, DEFAULT), (2, 5)").await.0,
+        "428C9"
+    );
     run(&client, "INSERT INTO t VALUES (1, DEFAULT, '{ab}', 'x'); INSERT INTO t (twice, a) VALUES (DEFAULT, 2)").await;
     run(&client, "UPDATE t SET a = a + 1, twice = DEFAULT").await;
     assert_eq!(rows(&client, "SELECT twice FROM t ORDER BY a").await, [["4"], ["6"]]);
-    run(&client, "CREATE TABLE copied AS SELECT code, code::text AS plain FROM t WHERE a = 2").await;
-    assert_eq!(rows(&client, "SELECT code, plain, 'con'\n'tinued' FROM copied").await, [["x  ", "x", "continued"]]);
+    run(&client, "CREATE TABLE copied AS SELECT code, code::text AS plain FROM t WHERE a = 2")
+        .await;
+    assert_eq!(
+        rows(&client, "SELECT code, plain, 'con'\n'tinued' FROM copied").await,
+        [["x  ", "x", "continued"]]
+    );
 }

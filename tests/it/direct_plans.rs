@@ -71,11 +71,21 @@ fn change(random: &mut SmallRng) -> String {
     let (from, rows) = (random.random_range(-300..3100), random.random_range(0..200));
     let to = from + rows;
     match random.random_range(0..5) {
-        0 => format!("DELETE FROM dense WHERE id BETWEEN {from} AND {to}; DELETE FROM sparse WHERE v BETWEEN {from} AND {to}"),
-        1 => format!("INSERT INTO dense SELECT n, n % 9, n % 300, 't' || n FROM generate_series({from}, {to}) n ON CONFLICT DO NOTHING"),
-        2 => format!("UPDATE dense SET v = nullif(v / 2, 30), g = g + 1 WHERE id BETWEEN {from} AND {to}"),
-        3 => format!("DELETE FROM words WHERE n BETWEEN {from} AND {to}; DELETE FROM pairs WHERE b BETWEEN {from} AND {to}"),
-        _ => format!("INSERT INTO sparse SELECT n * 3, n FROM generate_series({from}, {to}) n ON CONFLICT DO NOTHING"),
+        0 => format!(
+            "DELETE FROM dense WHERE id BETWEEN {from} AND {to}; DELETE FROM sparse WHERE v BETWEEN {from} AND {to}"
+        ),
+        1 => format!(
+            "INSERT INTO dense SELECT n, n % 9, n % 300, 't' || n FROM generate_series({from}, {to}) n ON CONFLICT DO NOTHING"
+        ),
+        2 => format!(
+            "UPDATE dense SET v = nullif(v / 2, 30), g = g + 1 WHERE id BETWEEN {from} AND {to}"
+        ),
+        3 => format!(
+            "DELETE FROM words WHERE n BETWEEN {from} AND {to}; DELETE FROM pairs WHERE b BETWEEN {from} AND {to}"
+        ),
+        _ => format!(
+            "INSERT INTO sparse SELECT n * 3, n FROM generate_series({from}, {to}) n ON CONFLICT DO NOTHING"
+        ),
     }
 }
 
@@ -94,11 +104,16 @@ async fn direct_plans_give_the_answers_of_the_engine() {
     let mut server = TestServer::start(dir.path());
     run(&server.connect().await, TABLES).await;
     let reference = PostgresServer::start_if_requested().await;
-    let postgres = if let Some(reference) = &reference { Some(reference.connect("direct_plans").await) } else { None };
+    let postgres = if let Some(reference) = &reference {
+        Some(reference.connect("direct_plans").await)
+    } else {
+        None
+    };
     if let Some(postgres) = &postgres {
         run(postgres, &TABLES.replace("MATERIALIZED ", "")).await;
     }
-    let ((mut direct, mut engine), mut random) = (sessions(&server).await, SmallRng::seed_from_u64(1));
+    let ((mut direct, mut engine), mut random) =
+        (sessions(&server).await, SmallRng::seed_from_u64(1));
     let mut answered = vec![0; QUERIES.len()];
     for round in 0..sized(8, 24, 300) {
         if round % 8 == 4 {
@@ -113,13 +128,28 @@ async fn direct_plans_give_the_answers_of_the_engine() {
         }
         let mut answers = Vec::new();
         for (number, query) in QUERIES.iter().enumerate() {
-            let mut value =
-                |low: i32, high: i32| if random.random_ratio(1, 25) { "NULL".into() } else { random.random_range(low..high).to_string() };
-            let values = [value(-300, if round % 2 == 0 { 1000 } else { 3100 }), value(0, 45), value(0, 3100)];
-            let literal =
-                (1..).zip(&values).fold(query.to_string(), |text, (at, value)| text.replace(&format!("${at}"), &format!("({value})::int")));
-            let prepared = answer(&direct, &format!("EXECUTE q{number} ({})", values.join(", ")), query).await;
-            assert_eq!(answer(&direct, &literal, query).await, prepared, "round {round}: {literal}");
+            let mut value = |low: i32, high: i32| {
+                if random.random_ratio(1, 25) {
+                    "NULL".into()
+                } else {
+                    random.random_range(low..high).to_string()
+                }
+            };
+            let values = [
+                value(-300, if round % 2 == 0 { 1000 } else { 3100 }),
+                value(0, 45),
+                value(0, 3100),
+            ];
+            let literal = (1..).zip(&values).fold(query.to_string(), |text, (at, value)| {
+                text.replace(&format!("${at}"), &format!("({value})::int"))
+            });
+            let prepared =
+                answer(&direct, &format!("EXECUTE q{number} ({})", values.join(", ")), query).await;
+            assert_eq!(
+                answer(&direct, &literal, query).await,
+                prepared,
+                "round {round}: {literal}"
+            );
             answered[number] += prepared.len();
             answers.push((literal, prepared));
         }
@@ -127,7 +157,9 @@ async fn direct_plans_give_the_answers_of_the_engine() {
             run(&direct, "COMMIT").await;
         }
         // A transaction does not see its own changes in a materialized view.
-        for (query, found) in answers.iter().filter(|(query, _)| !(is_open && query.contains("sums"))) {
+        for (query, found) in
+            answers.iter().filter(|(query, _)| !(is_open && query.contains("sums")))
+        {
             for other in [&engine].into_iter().chain(&postgres) {
                 assert_eq!(*found, answer(other, query, query).await, "round {round}: {query}");
             }
@@ -136,7 +168,10 @@ async fn direct_plans_give_the_answers_of_the_engine() {
     for (query, rows_found) in QUERIES.iter().zip(answered) {
         let literal = query.replace("$1", "5").replace("$2", "6").replace("$3", "7");
         let plan = rows(&direct, &format!("EXPLAIN {literal}")).await.concat().join("\n");
-        assert!(rows_found > 0 && plan.contains("Direct plan:"), "{query}: {rows_found} rows\n{plan}");
+        assert!(
+            rows_found > 0 && plan.contains("Direct plan:"),
+            "{query}: {rows_found} rows\n{plan}"
+        );
     }
 }
 
@@ -145,13 +180,27 @@ async fn equal_values_are_found_in_any_spelling() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    for (of, stored, asked) in [("interval", "1 day", "24 hours"), ("jsonb", "1", "1.0"), ("float8", "0", "-0"), ("numeric", "1.50", "1.5")]
-    {
-        run(&client, &format!("CREATE TABLE t (k {of} PRIMARY KEY); INSERT INTO t VALUES ('{stored}')")).await;
-        for condition in
-            [format!("= ANY (ARRAY['{asked}']::{of}[])"), format!("IN ('{asked}', NULL)"), format!(">= '{asked}' ORDER BY k LIMIT 1")]
-        {
-            assert_eq!(rows(&client, &format!("SELECT 1 FROM t WHERE k {condition}")).await.len(), 1, "{of} {condition}");
+    for (of, stored, asked) in [
+        ("interval", "1 day", "24 hours"),
+        ("jsonb", "1", "1.0"),
+        ("float8", "0", "-0"),
+        ("numeric", "1.50", "1.5"),
+    ] {
+        run(
+            &client,
+            &format!("CREATE TABLE t (k {of} PRIMARY KEY); INSERT INTO t VALUES ('{stored}')"),
+        )
+        .await;
+        for condition in [
+            format!("= ANY (ARRAY['{asked}']::{of}[])"),
+            format!("IN ('{asked}', NULL)"),
+            format!(">= '{asked}' ORDER BY k LIMIT 1"),
+        ] {
+            assert_eq!(
+                rows(&client, &format!("SELECT 1 FROM t WHERE k {condition}")).await.len(),
+                1,
+                "{of} {condition}"
+            );
         }
         run(&client, "DROP TABLE t").await;
     }
@@ -164,8 +213,20 @@ async fn the_engine_takes_over_for_errors_and_large_results() {
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t SELECT n, n - 3 FROM generate_series(1, 30000) n").await;
     assert_eq!(refused(&client, "SELECT 1 / v FROM t WHERE id IN (2, 3)").await.0, "22012");
-    assert_eq!(refused(&client, "SELECT id FROM t WHERE id > 1 ORDER BY id LIMIT -1").await.0, "2201W");
-    assert_eq!(rows(&client, "SELECT id FROM t WHERE id > 0 AND id < 3000000000").await.len(), 30000);
-    assert_eq!(rows(&client, "SELECT id FROM t WHERE v > 29995 ORDER BY id LIMIT 1").await, [["29999"]]);
-    assert_eq!(rows(&client, "SELECT id FROM t WHERE id > 2147483647 ORDER BY id LIMIT 1").await.len(), 0);
+    assert_eq!(
+        refused(&client, "SELECT id FROM t WHERE id > 1 ORDER BY id LIMIT -1").await.0,
+        "2201W"
+    );
+    assert_eq!(
+        rows(&client, "SELECT id FROM t WHERE id > 0 AND id < 3000000000").await.len(),
+        30000
+    );
+    assert_eq!(
+        rows(&client, "SELECT id FROM t WHERE v > 29995 ORDER BY id LIMIT 1").await,
+        [["29999"]]
+    );
+    assert_eq!(
+        rows(&client, "SELECT id FROM t WHERE id > 2147483647 ORDER BY id LIMIT 1").await.len(),
+        0
+    );
 }

@@ -5,7 +5,8 @@
 
 use crate::harness::cluster::{NodeProcess, TestCluster, connect};
 use crate::harness::{
-    TIMEOUT, TestServer, UPLOAD_EVERY_COMMIT, exit_code, free_address, program, refused, rows, run, run_with_retries, standalone, value,
+    TIMEOUT, TestServer, UPLOAD_EVERY_COMMIT, exit_code, free_address, program, refused, rows, run,
+    run_with_retries, standalone, value,
 };
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,8 +21,11 @@ impl Disk {
     fn new() -> Self {
         let disk = Disk(tempfile::Builder::new().prefix("disk").tempdir().expect("a directory"));
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/disk_faults.c");
-        let built =
-            Command::new("cc").args(["-shared", "-fPIC", "-Wall", "-Werror", "-o"]).arg(disk.path("faults.so")).arg(source).status();
+        let built = Command::new("cc")
+            .args(["-shared", "-fPIC", "-Wall", "-Werror", "-o"])
+            .arg(disk.path("faults.so"))
+            .arg(source)
+            .status();
         assert!(built.expect("a C compiler").success());
         disk
     }
@@ -41,18 +45,29 @@ impl Disk {
 
     /// A server with 200 rows in two files.
     async fn server(&self) -> (TestServer, Client) {
-        let (library, switches) = (self.path("faults.so").display().to_string(), self.path("").display().to_string());
-        let server =
-            TestServer::start_with(&self.path("data"), &[], &[("LD_PRELOAD", &library), ("FAULT_DIR", &switches), UPLOAD_EVERY_COMMIT]);
+        let (library, switches) =
+            (self.path("faults.so").display().to_string(), self.path("").display().to_string());
+        let server = TestServer::start_with(
+            &self.path("data"),
+            &[],
+            &[("LD_PRELOAD", &library), ("FAULT_DIR", &switches), UPLOAD_EVERY_COMMIT],
+        );
         let client = server.connect().await;
-        run(&client, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 100)").await;
+        run(
+            &client,
+            "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 100)",
+        )
+        .await;
         run(&client, "INSERT INTO t SELECT generate_series(101, 200)").await;
         (server, client)
     }
 
     fn node(&self, cluster: &TestCluster, roles: &str, listen: &str) -> NodeProcess {
         let mut command = program();
-        command.env("LD_PRELOAD", self.path("faults.so")).env("FAULT_DIR", self.path("")).envs([UPLOAD_EVERY_COMMIT]);
+        command
+            .env("LD_PRELOAD", self.path("faults.so"))
+            .env("FAULT_DIR", self.path(""))
+            .envs([UPLOAD_EVERY_COMMIT]);
         TestCluster::await_ready(cluster.spawn_command(command, "faulty", roles, listen, &[]))
     }
 }
@@ -87,7 +102,10 @@ async fn a_blocked_fsync_does_not_block_queries() {
         timeout(TIMEOUT, run(&client, "SELECT 1")).await.expect("an answer while fsync blocks");
         disk.clear("slow");
     };
-    tokio::join!(futures::future::join_all(writers.iter().map(|(writer, sql)| run(writer, sql))), read);
+    tokio::join!(
+        futures::future::join_all(writers.iter().map(|(writer, sql)| run(writer, sql))),
+        read
+    );
 }
 
 #[tokio::test]
@@ -110,7 +128,12 @@ async fn vacuum_full_waits_for_a_slow_log() {
 
 /// Blocks the meta log until a transaction's commit has timed out, and starts a statement before unblocking it.
 /// Checks the rows of `c`, which starts as (1, 0), on one server and on a cluster.
-async fn follow_timed_out_commit(transaction: &str, next: &str, if_committed: &str, if_rolled_back: &str) {
+async fn follow_timed_out_commit(
+    transaction: &str,
+    next: &str,
+    if_committed: &str,
+    if_rolled_back: &str,
+) {
     let check = async |disk: &Disk, client: Client, other: Client| {
         run_with_retries(&client, "CREATE TABLE IF NOT EXISTS c (id int PRIMARY KEY, v int)").await;
         run(&client, "INSERT INTO c VALUES (1, 0)").await;
@@ -125,27 +148,41 @@ async fn follow_timed_out_commit(transaction: &str, next: &str, if_committed: &s
         if result.is_err_and(|error| error.code().is_none_or(|code| code.code() != "23514")) {
             run_with_retries(&other, next).await;
         }
-        let is_committed = value(&other, "SELECT count(*) FROM pg_namespace WHERE nspname = 's'").await == "1";
-        assert_eq!(value(&other, "SELECT v FROM c").await, if is_committed { if_committed } else { if_rolled_back });
+        let is_committed =
+            value(&other, "SELECT count(*) FROM pg_namespace WHERE nspname = 's'").await == "1";
+        assert_eq!(
+            value(&other, "SELECT v FROM c").await,
+            if is_committed { if_committed } else { if_rolled_back }
+        );
     };
     let (disk, meta_disk) = (Disk::new(), Disk::new());
     let (server, client) = disk.server().await;
     let cluster = TestCluster::new(meta_disk.0.path(), 1);
     let _meta = meta_disk.node(&cluster, "meta", &cluster.meta[0]);
     let node = cluster.start("worker", "compute,frontend");
-    tokio::join!(check(&disk, client, server.connect().await), check(&meta_disk, connect(&node).await, connect(&node).await));
+    tokio::join!(
+        check(&disk, client, server.connect().await),
+        check(&meta_disk, connect(&node).await, connect(&node).await)
+    );
 }
 
 #[tokio::test]
 #[ignore = "nightly"]
 async fn a_timed_out_commit_with_ddl_causes_no_lost_update() {
-    follow_timed_out_commit("UPDATE c SET v = v + 1; CREATE TABLE u (id int)", "UPDATE c SET v = v + 10", "11", "10").await;
+    follow_timed_out_commit(
+        "UPDATE c SET v = v + 1; CREATE TABLE u (id int)",
+        "UPDATE c SET v = v + 10",
+        "11",
+        "10",
+    )
+    .await;
 }
 
 #[tokio::test]
 #[ignore = "nightly"]
 async fn a_constraint_whose_commit_timed_out_is_not_violated() {
-    follow_timed_out_commit("ALTER TABLE c ADD CHECK (v >= 0)", "UPDATE c SET v = -1", "0", "-1").await;
+    follow_timed_out_commit("ALTER TABLE c ADD CHECK (v >= 0)", "UPDATE c SET v = -1", "0", "-1")
+        .await;
 }
 
 /// Blocks the commit of a compaction whose files are written for so many seconds, and steps the clock meanwhile.
@@ -155,7 +192,8 @@ async fn delay_compaction_commit(seconds: u64, clock_step: i32) {
     disk.set("slow", i32::MAX, "store/.tmp/");
     let faults = async {
         // VACUUM FULL first logs its request, which must get through.
-        while std::fs::read_dir(disk.path("data/store/.tmp")).expect("a directory").next().is_none() {
+        while std::fs::read_dir(disk.path("data/store/.tmp")).expect("a directory").next().is_none()
+        {
             sleep(Duration::from_millis(50)).await;
         }
         disk.set("slow", i32::MAX, "meta/raft.");
@@ -168,7 +206,9 @@ async fn delay_compaction_commit(seconds: u64, clock_step: i32) {
         run(&client, "VACUUM FULL").await;
         assert!(!disk.path("slow").exists(), "the commit was not delayed");
     };
-    timeout(3 * TIMEOUT, async { tokio::join!(vacuum, faults) }).await.expect("the compaction ends");
+    timeout(3 * TIMEOUT, async { tokio::join!(vacuum, faults) })
+        .await
+        .expect("the compaction ends");
     sleep(Duration::from_secs(5)).await;
     assert_whole(&client, "200").await;
 }
@@ -192,13 +232,22 @@ async fn a_checkpoint_that_waits_eleven_minutes_for_one_node_keeps_the_files_of_
     let cluster = TestCluster::new(disk.0.path(), 1);
     let (metas, mut command) = (cluster.start_metas(), program());
     command.envs([UPLOAD_EVERY_COMMIT]);
-    let healthy = TestCluster::await_ready(cluster.spawn_command(command, "healthy", "compute", &free_address(), &[]));
+    let healthy = TestCluster::await_ready(cluster.spawn_command(
+        command,
+        "healthy",
+        "compute",
+        &free_address(),
+        &[],
+    ));
     let _nodes = (metas, healthy, disk.node(&cluster, "compute", &free_address()));
     let frontend = cluster.start("frontend", "frontend,compactor");
     let client = connect(&frontend).await;
     run(&client, "CREATE TABLE t (id int PRIMARY KEY); SET statement_timeout = '20s'").await;
     disk.set("fail", libc::EIO, "store/.tmp/");
-    client.batch_execute("INSERT INTO t SELECT generate_series(1, 200)").await.expect_err("one node cannot write");
+    client
+        .batch_execute("INSERT INTO t SELECT generate_series(1, 200)")
+        .await
+        .expect_err("one node cannot write");
     sleep(Duration::from_secs(11 * 60)).await;
     disk.clear("fail");
     run_with_retries(&client, "INSERT INTO t VALUES (201)").await;
@@ -211,7 +260,13 @@ async fn a_member_whose_log_fails_exits_and_the_cluster_continues() {
     let cluster = TestCluster::new(disk.0.path(), 3);
     let mut faulty = disk.node(&cluster, "meta,frontend", &cluster.meta[0]);
     let start = |n: usize| {
-        TestCluster::await_ready(cluster.spawn_command(program(), &n.to_string(), "meta,compute,frontend", &cluster.meta[n], &[]))
+        TestCluster::await_ready(cluster.spawn_command(
+            program(),
+            &n.to_string(),
+            "meta,compute,frontend",
+            &cluster.meta[n],
+            &[],
+        ))
     };
     let others = [start(1), start(2)];
     let client = connect(&others[0]).await;
@@ -236,7 +291,11 @@ async fn a_frozen_server_that_was_replaced_deletes_nothing_and_exits() {
     run(&client, "ALTER SYSTEM BACKUP").await;
     old.signal("-STOP");
     let store = disk.path("data/store").display().to_string();
-    let new = TestServer::start_with(&disk.path("new"), &["--store-url", &store, "--restore", "latest"], &[]);
+    let new = TestServer::start_with(
+        &disk.path("new"),
+        &["--store-url", &store, "--restore", "latest"],
+        &[],
+    );
     let client = new.connect().await;
     run(&client, "INSERT INTO t VALUES (201)").await;
     old.signal("-CONT");
@@ -252,7 +311,11 @@ async fn an_old_copy_of_a_data_directory_is_refused_however_often_it_starts() {
     crate::upgrade::copy(&disk.path("data/meta"), &disk.path("copy/meta"));
     TestServer::start(&disk.path("data")).kill_hard();
     for attempt in 0..4 {
-        let mut child = standalone(&disk.path("copy")).arg("--store-url").arg(disk.path("data/store")).spawn().expect("the binary starts");
+        let mut child = standalone(&disk.path("copy"))
+            .arg("--store-url")
+            .arg(disk.path("data/store"))
+            .spawn()
+            .expect("the binary starts");
         let exit = exit_code(&mut child).await;
         let _ = (child.kill(), child.wait());
         assert_eq!(exit, Some(2), "attempt {attempt}");

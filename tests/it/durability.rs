@@ -17,16 +17,29 @@ struct AcknowledgedWrites {
     open: BTreeMap<i64, i64>,
 }
 
-async fn writer(client: Client, writer: i64, next: Arc<AtomicI64>, stop: Arc<AtomicBool>) -> AcknowledgedWrites {
+async fn writer(
+    client: Client,
+    writer: i64,
+    next: Arc<AtomicI64>,
+    stop: Arc<AtomicBool>,
+) -> AcknowledgedWrites {
     let mut promises = AcknowledgedWrites::default();
     while !stop.load(Ordering::Relaxed) {
         let id = next.fetch_add(1, Ordering::Relaxed) * WRITERS + writer;
         let amount = id % 97;
-        match client.batch_execute(&format!("INSERT INTO orders VALUES ({id}, {}, {amount})", id % 10)).await {
+        match client
+            .batch_execute(&format!("INSERT INTO orders VALUES ({id}, {}, {amount})", id % 10))
+            .await
+        {
             Ok(()) => {
                 promises.kept.insert(id, amount);
                 // Read-your-writes, in the table and in the view downstream, on the same session.
-                let Ok(row) = client.simple_query(&format!("SELECT amount FROM orders WHERE id = {id}")).await else { continue };
+                let Ok(row) = client
+                    .simple_query(&format!("SELECT amount FROM orders WHERE id = {id}"))
+                    .await
+                else {
+                    continue;
+                };
                 let found =
                     row.iter().any(|m| matches!(m, tokio_postgres::SimpleQueryMessage::Row(r) if r.get(0) == Some(&amount.to_string())));
                 assert!(found, "acknowledged row {id} is not visible");
@@ -46,7 +59,11 @@ async fn verify(client: &Client, promises: &mut AcknowledgedWrites) {
         .iter()
         .map(|r| (r[0].parse().expect("an id"), r[1].parse().expect("an amount")))
         .collect();
-    assert_eq!(value(client, "SELECT count(*) FROM orders").await, table.len().to_string(), "a row appears twice");
+    assert_eq!(
+        value(client, "SELECT count(*) FROM orders").await,
+        table.len().to_string(),
+        "a row appears twice"
+    );
     for (id, amount) in &promises.kept {
         assert_eq!(table.get(id), Some(amount), "acknowledged row {id} is lost");
     }
@@ -58,12 +75,16 @@ async fn verify(client: &Client, promises: &mut AcknowledgedWrites) {
     }
     assert_eq!(table.len(), promises.kept.len(), "a row that nobody wrote");
     let mut view = rows(client, "SELECT customer, orders, total FROM per_customer").await;
-    let mut batch = rows(client, "SELECT customer, count(*), sum(amount) FROM orders GROUP BY customer").await;
+    let mut batch =
+        rows(client, "SELECT customer, count(*), sum(amount) FROM orders GROUP BY customer").await;
     view.sort();
     batch.sort();
     assert_eq!(view, batch, "the view differs from its batch answer");
     let total: i64 = table.values().sum();
-    assert_eq!(value(client, "SELECT coalesce(sum(total), 0) FROM per_customer").await, total.to_string());
+    assert_eq!(
+        value(client, "SELECT coalesce(sum(total), 0) FROM per_customer").await,
+        total.to_string()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -77,7 +98,18 @@ async fn nothing_acknowledged_is_lost_by_kills() {
 async fn nothing_acknowledged_is_lost_by_kills_and_a_failing_bucket() {
     let bucket = FaultyBucket::start(20).await;
     // Each server lives for less than a second, and must flush in that time.
-    survive(50, &["--store-url", &bucket.url("kills"), "--disk-cache", "300MiB", "--flush-interval", "50ms"]).await;
+    survive(
+        50,
+        &[
+            "--store-url",
+            &bucket.url("kills"),
+            "--disk-cache",
+            "300MiB",
+            "--flush-interval",
+            "50ms",
+        ],
+    )
+    .await;
     println!("{} requests were made to fail", bucket.failed());
     assert!(bucket.failed() > 20, "only {} requests failed", bucket.failed());
 }
@@ -113,6 +145,10 @@ async fn survive(kills: u64, flags: &[&str]) {
         server = start();
         verify(&server.connect().await, &mut promises).await;
     }
-    assert!(promises.kept.len() > kills as usize, "only {} rows were acknowledged", promises.kept.len());
+    assert!(
+        promises.kept.len() > kills as usize,
+        "only {} rows were acknowledged",
+        promises.kept.len()
+    );
     assert_eq!(server.stop(), Some(0));
 }

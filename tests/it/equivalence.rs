@@ -34,7 +34,8 @@ impl RestartableServer {
     fn new(flags: &'static [&'static str]) -> Self {
         // The property is about results, not about disks: memory-backed files make fsync cheap.
         let fast = std::path::Path::new("/dev/shm");
-        let dir = if fast.is_dir() { tempfile::tempdir_in(fast) } else { tempfile::tempdir() }.expect("a directory");
+        let dir = if fast.is_dir() { tempfile::tempdir_in(fast) } else { tempfile::tempdir() }
+            .expect("a directory");
         RestartableServer { dir, flags, running: None }
     }
 
@@ -54,16 +55,27 @@ impl RestartableServer {
 }
 
 /// Returns the number of comparisons, or the first difference.
-async fn one_seed(instance: &mut RestartableServer, reference: Option<&Client>, seed: u64, trace: bool) -> Result<usize, String> {
+async fn one_seed(
+    instance: &mut RestartableServer,
+    reference: Option<&Client>,
+    seed: u64,
+    trace: bool,
+) -> Result<usize, String> {
     let mut generator = ViewGenerator::new(seed);
     let execute = async |client: &Client, sql: &str| {
         if trace {
             println!("{sql};");
         }
-        client.batch_execute(sql).await.map_err(|e| format!("seed {seed}: {sql}\n{}", error_text(&e)))
+        client
+            .batch_execute(sql)
+            .await
+            .map_err(|e| format!("seed {seed}: {sql}\n{}", error_text(&e)))
     };
     let also = async |sql: &str| match reference {
-        Some(client) => client.batch_execute(sql).await.map_err(|e| format!("seed {seed}: PostgreSQL refuses {sql}\n{}", error_text(&e))),
+        Some(client) => client
+            .batch_execute(sql)
+            .await
+            .map_err(|e| format!("seed {seed}: PostgreSQL refuses {sql}\n{}", error_text(&e))),
         None => Ok(()),
     };
     for sql in generator.tables() {
@@ -114,9 +126,13 @@ async fn one_seed(instance: &mut RestartableServer, reference: Option<&Client>, 
             let incremental = sorted(&format!("SELECT * FROM {}", view.name)).await;
             let batch = sorted(&view.query).await;
             // Sums of doubles may differ in their last digits.
-            if incremental != batch && normalize_numbers(incremental.clone()) != normalize_numbers(batch.clone()) {
-                let missing: Vec<_> = batch.iter().filter(|r| !incremental.contains(r)).take(5).collect();
-                let extra: Vec<_> = incremental.iter().filter(|r| !batch.contains(r)).take(5).collect();
+            if incremental != batch
+                && normalize_numbers(incremental.clone()) != normalize_numbers(batch.clone())
+            {
+                let missing: Vec<_> =
+                    batch.iter().filter(|r| !incremental.contains(r)).take(5).collect();
+                let extra: Vec<_> =
+                    incremental.iter().filter(|r| !batch.contains(r)).take(5).collect();
                 return Err(format!(
                     "seed {seed}, step {step}: {} AS {}\nview has {} rows, batch {}; missing {missing:?}, wrong {extra:?}",
                     view.name,
@@ -129,8 +145,10 @@ async fn one_seed(instance: &mut RestartableServer, reference: Option<&Client>, 
                 let theirs = normalize_numbers(rows(reference, &view.query).await);
                 let ours = normalize_numbers(batch);
                 if ours != theirs {
-                    let missing: Vec<_> = theirs.iter().filter(|r| !ours.contains(r)).take(5).collect();
-                    let extra: Vec<_> = ours.iter().filter(|r| !theirs.contains(r)).take(5).collect();
+                    let missing: Vec<_> =
+                        theirs.iter().filter(|r| !ours.contains(r)).take(5).collect();
+                    let extra: Vec<_> =
+                        ours.iter().filter(|r| !theirs.contains(r)).take(5).collect();
                     return Err(format!(
                         "seed {seed}, step {step}: {} AS {}\nPostgreSQL has {} rows, we {}; missing {missing:?}, wrong {extra:?}",
                         view.name,
@@ -149,7 +167,11 @@ async fn one_seed(instance: &mut RestartableServer, reference: Option<&Client>, 
         let Some((shown, keys)) = generator.sort_keys(view) else { continue };
         let sql = format!("SELECT {shown} FROM ({}) q ORDER BY {keys}", view.query);
         let computed = rows(client, &sql).await;
-        let expected = rows(reference.unwrap_or(client), &format!("SELECT {shown} FROM {} ORDER BY {keys}", view.name)).await;
+        let expected = rows(
+            reference.unwrap_or(client),
+            &format!("SELECT {shown} FROM {} ORDER BY {keys}", view.name),
+        )
+        .await;
         if computed != expected {
             return Err(format!("seed {seed}: {sql}\ngives {computed:?}\nnot {expected:?}"));
         }
@@ -157,9 +179,15 @@ async fn one_seed(instance: &mut RestartableServer, reference: Option<&Client>, 
     // Rules that only make a query faster change nothing.
     execute(second, "SET eddy_optimizer = off").await?;
     for view in &views {
-        let (fast, plain) = (normalize_numbers(rows(client, &view.query).await), normalize_numbers(rows(second, &view.query).await));
+        let (fast, plain) = (
+            normalize_numbers(rows(client, &view.query).await),
+            normalize_numbers(rows(second, &view.query).await),
+        );
         if fast != plain {
-            return Err(format!("seed {seed}: {}\noptimised {fast:?}\nplain {plain:?}", view.query));
+            return Err(format!(
+                "seed {seed}: {}\noptimised {fast:?}\nplain {plain:?}",
+                view.query
+            ));
         }
     }
     execute(second, "RESET eddy_optimizer").await?;
@@ -177,7 +205,11 @@ async fn one_seed(instance: &mut RestartableServer, reference: Option<&Client>, 
 fn normalize_numbers(mut rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
     for cell in rows.iter_mut().flatten().filter(|c| c.contains('.') || *c == "-0") {
         if let Ok(number) = cell.parse::<f64>() {
-            *cell = if number.fract() == 0.0 { format!("{}", number + 0.0) } else { format!("{number:.13e}") };
+            *cell = if number.fract() == 0.0 {
+                format!("{}", number + 0.0)
+            } else {
+                format!("{number:.13e}")
+            };
         }
     }
     rows.sort();
@@ -199,12 +231,18 @@ async fn random_views_equal_those_of_postgres() {
 }
 
 async fn check_views(count: usize, reference: Option<&Client>) {
-    let mut instances = [RestartableServer::new(&[]), RestartableServer::new(&["--parallelism", "3", "--backfill-rows", "3"])];
+    let mut instances = [
+        RestartableServer::new(&[]),
+        RestartableServer::new(&["--parallelism", "3", "--backfill-rows", "3"]),
+    ];
     for instance in &mut instances {
         instance.restart().await;
     }
     let wanted = std::env::var("EDDYLINE_SEED").ok();
-    let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("EDDYLINE_SEED is a number or two (3..7), not {text}"));
+    let number = |text: &str| {
+        text.parse::<u64>()
+            .unwrap_or_else(|_| panic!("EDDYLINE_SEED is a number or two (3..7), not {text}"))
+    };
     let seeds = match &wanted {
         Some(text) => match text.split_once("..") {
             Some((first, end)) => number(first)..number(end),

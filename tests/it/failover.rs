@@ -49,7 +49,9 @@ impl Load {
 }
 
 async fn ready(child: std::process::Child) -> NodeProcess {
-    tokio::task::spawn_blocking(move || TestCluster::await_ready(child)).await.expect("the node starts")
+    tokio::task::spawn_blocking(move || TestCluster::await_ready(child))
+        .await
+        .expect("the node starts")
 }
 
 /// Prints the longest write after each kill.
@@ -59,18 +61,31 @@ async fn no_row_is_lost_when_compute_nodes_are_killed() {
     let cluster = TestCluster::new(dir.path(), 3);
     let _others = (cluster.start_metas(), cluster.start("compactor", "compactor"));
     let addresses = [(); 3].map(|()| free_address());
-    let start = |n: usize| ready(cluster.spawn_command(program(), &format!("compute-{n}"), "compute", &addresses[n], &[]));
+    let start = |n: usize| {
+        ready(cluster.spawn_command(
+            program(),
+            &format!("compute-{n}"),
+            "compute",
+            &addresses[n],
+            &[],
+        ))
+    };
     let mut computes = [start(0).await, start(1).await, start(2).await];
     let frontend = cluster.start("frontend", "frontend");
     let clients = futures::future::join_all((0..4).map(|_| connect(&frontend))).await;
     run(&clients[0], SCHEMA).await;
     let rare = connect(&frontend).await;
     run(&rare, "CREATE TABLE idle (id int PRIMARY KEY)").await;
-    let (load, mut pauses, mut random) = (Load::default(), Vec::new(), eddyline_env::random::seeded(39));
+    let (load, mut pauses, mut random) =
+        (Load::default(), Vec::new(), eddyline_env::random::seeded(39));
     let kills = async {
         for kill in 0..if nightly() { 50 } else { 2 } {
             let victim = random.random_range(0..3);
-            computes[victim].child.kill().and_then(|()| computes[victim].child.wait()).expect("killed");
+            computes[victim]
+                .child
+                .kill()
+                .and_then(|()| computes[victim].child.wait())
+                .expect("killed");
             if kill % 8 == 7 {
                 // This table has had no commit during the last kills.
                 load.timed(&rare, &format!("INSERT INTO idle VALUES ({kill})")).await;
@@ -98,7 +113,9 @@ async fn a_rolling_restart_loses_no_row() {
         let cluster = TestCluster::new(dir.path(), 3);
         let roles = ["meta", "meta", "meta", "compute,compactor", "compute,compactor", "frontend"];
         let addresses = [cluster.meta.clone(), (0..3).map(|_| free_address()).collect()].concat();
-        let start = |n: usize| ready(cluster.spawn_command(program(), &n.to_string(), roles[n], &addresses[n], &[]));
+        let start = |n: usize| {
+            ready(cluster.spawn_command(program(), &n.to_string(), roles[n], &addresses[n], &[]))
+        };
         let mut nodes = futures::future::join_all((0..6).map(start)).await;
         let (client, load) = (connect(&nodes[5]).await, Load::default());
         run(&client, SCHEMA).await;
@@ -110,7 +127,13 @@ async fn a_rolling_restart_loses_no_row() {
             for n in order {
                 restart(n).await;
                 load.progress().await;
-                run_with_retries(&client, &format!("CREATE MATERIALIZED VIEW IF NOT EXISTS v{n} AS SELECT max(id) FROM t")).await;
+                run_with_retries(
+                    &client,
+                    &format!(
+                        "CREATE MATERIALIZED VIEW IF NOT EXISTS v{n} AS SELECT max(id) FROM t"
+                    ),
+                )
+                .await;
             }
             load.is_over.set(true);
         };
@@ -122,9 +145,17 @@ async fn a_rolling_restart_loses_no_row() {
         load.check(&client).await;
         sleep(Duration::from_secs(2)).await;
         run(&client, "ALTER SYSTEM BACKUP").await;
-        let objects = eddyline_objects::ObjectStorage::open(&dir.path().join("store").display().to_string()).expect("the store");
-        let state = eddyline_store::backup::read(&objects, "latest").await.expect("the backup").0.state;
-        let state: eddyline_raft_meta::state::MetaState = eddyline_protocol::codec::decode(&state).expect("the meta state");
-        assert_eq!(state.codec, eddyline_protocol::codec::VERSION, "the current codec version is enabled");
+        let objects =
+            eddyline_objects::ObjectStorage::open(&dir.path().join("store").display().to_string())
+                .expect("the store");
+        let state =
+            eddyline_store::backup::read(&objects, "latest").await.expect("the backup").0.state;
+        let state: eddyline_raft_meta::state::MetaState =
+            eddyline_protocol::codec::decode(&state).expect("the meta state");
+        assert_eq!(
+            state.codec,
+            eddyline_protocol::codec::VERSION,
+            "the current codec version is enabled"
+        );
     }
 }

@@ -23,9 +23,15 @@ struct FanoutState {
 }
 
 /// Subscribes until all rows have arrived. Reconnects after `leaves` rows.
-async fn follow(crowd: Arc<FanoutState>, mut server: watch::Receiver<String>, leaves: Option<usize>, begun: tokio::sync::mpsc::Sender<()>) {
+async fn follow(
+    crowd: Arc<FanoutState>,
+    mut server: watch::Receiver<String>,
+    leaves: Option<usize>,
+    begun: tokio::sync::mpsc::Sender<()>,
+) {
     let total = crowd.committed.len();
-    let (mut seen, mut count, mut newest, mut last, mut leaves) = (vec![false; total], 0, None, String::new(), leaves);
+    let (mut seen, mut count, mut newest, mut last, mut leaves) =
+        (vec![false; total], 0, None, String::new(), leaves);
     while count < total {
         let address = server.borrow_and_update().clone();
         let Ok(mut socket) = TcpStream::connect(&address).await else {
@@ -33,7 +39,9 @@ async fn follow(crowd: Arc<FanoutState>, mut server: watch::Receiver<String>, le
             continue;
         };
         let id = if last.is_empty() { String::new() } else { format!("Last-Event-ID: {last}\r\n") };
-        let request = format!("GET /v1/views/v/changes?from=now HTTP/1.1\r\nHost: {address}\r\nAccept: text/event-stream\r\n{id}\r\n");
+        let request = format!(
+            "GET /v1/views/v/changes?from=now HTTP/1.1\r\nHost: {address}\r\nAccept: text/event-stream\r\n{id}\r\n"
+        );
         if socket.write_all(request.as_bytes()).await.is_err() {
             continue;
         }
@@ -58,7 +66,10 @@ async fn follow(crowd: Arc<FanoutState>, mut server: watch::Receiver<String>, le
                     of_event.push(part[..digits].parse().expect("a number"));
                 }
                 let Some(most) = of_event.iter().copied().max() else { continue };
-                assert!(newest < of_event.iter().copied().min(), "changes come in the order of their commits");
+                assert!(
+                    newest < of_event.iter().copied().min(),
+                    "changes come in the order of their commits"
+                );
                 newest = Some(most);
                 count += of_event.len();
                 for n in of_event {
@@ -72,7 +83,8 @@ async fn follow(crowd: Arc<FanoutState>, mut server: watch::Receiver<String>, le
                 // A change often arrives before its statement has returned.
                 let now = if committed > 0 { crowd.start.elapsed().as_micros() as u64 } else { 0 };
                 let late = now.saturating_sub(committed) / 1000;
-                crowd.late[(late as usize).min(crowd.late.len() - 1)].fetch_add(1, Ordering::Relaxed);
+                crowd.late[(late as usize).min(crowd.late.len() - 1)]
+                    .fetch_add(1, Ordering::Relaxed);
             }
         }
         leaves = leaves.filter(|most| count < *most);
@@ -98,14 +110,24 @@ async fn many_subscribers_get_each_change_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (n BIGINT PRIMARY KEY); CREATE MATERIALIZED VIEW v AS SELECT n FROM t").await;
+    run(
+        &client,
+        "CREATE TABLE t (n BIGINT PRIMARY KEY); CREATE MATERIALIZED VIEW v AS SELECT n FROM t",
+    )
+    .await;
     let atomics = |count: usize| (0..count).map(|_| AtomicU64::new(0)).collect();
-    let crowd = Arc::new(FanoutState { start: Instant::now(), committed: atomics(total), late: atomics(60_000) });
+    let crowd = Arc::new(FanoutState {
+        start: Instant::now(),
+        committed: atomics(total),
+        late: atomics(60_000),
+    });
     let (address, addresses) = watch::channel(server.http.clone());
     let (begun, mut all_begun) = tokio::sync::mpsc::channel(4 * people);
     let before = resident_kib(server.pid());
     let leaves = |i: usize| i.is_multiple_of(5).then_some(total / 4 + i % (total / 4));
-    let followers: Vec<_> = (0..people).map(|i| tokio::spawn(follow(crowd.clone(), addresses.clone(), leaves(i), begun.clone()))).collect();
+    let followers: Vec<_> = (0..people)
+        .map(|i| tokio::spawn(follow(crowd.clone(), addresses.clone(), leaves(i), begun.clone())))
+        .collect();
     for _ in 0..people {
         tokio::time::timeout(TIMEOUT, all_begun.recv()).await.expect("all have begun");
     }
@@ -115,21 +137,38 @@ async fn many_subscribers_get_each_change_once() {
     let busy = cpu_seconds(server.pid());
     for statement in 0..seconds * RATE {
         if statement == seconds * RATE * 2 / 3 {
-            println!("CPU of the server: {:.2} s in {:.1} s", cpu_seconds(server.pid()) - busy, start.elapsed().as_secs_f64());
+            println!(
+                "CPU of the server: {:.2} s in {:.1} s",
+                cpu_seconds(server.pid()) - busy,
+                start.elapsed().as_secs_f64()
+            );
             server.kill_hard();
             server = TestServer::start(dir.path());
             address.send_replace(server.http.clone());
             client = server.connect().await;
         }
-        run(&client, &format!("INSERT INTO t SELECT x FROM generate_series({next}::bigint, {}::bigint) x", next + ROWS - 1)).await;
+        run(
+            &client,
+            &format!(
+                "INSERT INTO t SELECT x FROM generate_series({next}::bigint, {}::bigint) x",
+                next + ROWS - 1
+            ),
+        )
+        .await;
         let now = crowd.start.elapsed().as_micros() as u64;
         (next..next + ROWS).for_each(|n| crowd.committed[n as usize].store(now, Ordering::Relaxed));
         next += ROWS;
-        tokio::time::sleep_until((start + Duration::from_millis((statement + 1) * 1000 / RATE)).into()).await;
+        tokio::time::sleep_until(
+            (start + Duration::from_millis((statement + 1) * 1000 / RATE)).into(),
+        )
+        .await;
     }
     println!("{:.0} changes a second", total as f64 / start.elapsed().as_secs_f64());
     for follower in followers {
-        tokio::time::timeout(TIMEOUT, follower).await.expect("all is told in time").expect("each change once, in order");
+        tokio::time::timeout(TIMEOUT, follower)
+            .await
+            .expect("all is told in time")
+            .expect("each change once, in order");
     }
     let late: Vec<u64> = crowd.late.iter().map(|n| n.load(Ordering::Relaxed)).collect();
     let all: u64 = late.iter().sum();

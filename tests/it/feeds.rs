@@ -34,7 +34,9 @@ impl SseClient {
     pub(crate) async fn start(http: &str, path: &str, last: &str) -> SseClient {
         let mut socket = BufReader::new(TcpStream::connect(http).await.expect("connects"));
         let id = if last.is_empty() { String::new() } else { format!("Last-Event-ID: {last}\r\n") };
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {http}\r\nAccept: text/event-stream\r\nAccept-Encoding: gzip\r\n{id}\r\n");
+        let request = format!(
+            "GET {path} HTTP/1.1\r\nHost: {http}\r\nAccept: text/event-stream\r\nAccept-Encoding: gzip\r\n{id}\r\n"
+        );
         socket.write_all(request.as_bytes()).await.expect("written");
         let mut head = vec![];
         while !head.ends_with(b"\r\n\r\n") {
@@ -51,7 +53,9 @@ impl SseClient {
             if let Some(end) = self.text.windows(2).position(|w| w == b"\n\n") {
                 let event: Vec<u8> = self.text.drain(..end + 2).collect();
                 let event = String::from_utf8(event).expect("text");
-                let field = |name: &str| event.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
+                let field = |name: &str| {
+                    event.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned)
+                };
                 if let Some(id) = field("id: ") {
                     self.last = id;
                 }
@@ -92,7 +96,9 @@ impl Copy {
         assert_eq!(data["event"], json!(event.name));
         match event.name.as_str() {
             "reset" => self.rows.clear(),
-            "rows" => data["rows"].as_array().expect("rows").iter().for_each(|row| self.add(row, 1)),
+            "rows" => {
+                data["rows"].as_array().expect("rows").iter().for_each(|row| self.add(row, 1))
+            }
             "changes" => {
                 for change in data["changes"].as_array().expect("changes") {
                     match change["op"].as_str() {
@@ -132,11 +138,16 @@ impl Copy {
 }
 
 fn shown(server: &TestServer, name: &str) -> BTreeMap<String, i64> {
-    let (status, body) = request(server, "GET", &format!("/v1/views/{name}/rows?shape=objects&limit=100000"), None);
+    let (status, body) =
+        request(server, "GET", &format!("/v1/views/{name}/rows?shape=objects&limit=100000"), None);
     assert_eq!(status, 200, "{body}");
     let mut rows = BTreeMap::new();
     let answer: Value = serde_json::from_str(&body).expect("JSON");
-    answer["rows"].as_array().expect("rows").iter().for_each(|row| *rows.entry(row.to_string()).or_default() += 1);
+    answer["rows"]
+        .as_array()
+        .expect("rows")
+        .iter()
+        .for_each(|row| *rows.entry(row.to_string()).or_default() += 1);
     rows
 }
 
@@ -150,14 +161,22 @@ async fn applying_a_feed_reproduces_its_view() {
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY, g INT, s TEXT); INSERT INTO t SELECT i, i % 5, 'a' FROM generate_series(1, 20) i")
         .await;
-    run(&client, "CREATE MATERIALIZED VIEW sums AS SELECT g, count(*) AS n, max(s) AS s FROM t GROUP BY g").await;
+    run(
+        &client,
+        "CREATE MATERIALIZED VIEW sums AS SELECT g, count(*) AS n, max(s) AS s FROM t GROUP BY g",
+    )
+    .await;
     // Without a key: rows repeat.
     run(&client, "CREATE MATERIALIZED VIEW bag AS SELECT g, s FROM t").await;
     let names = ["t", "sums", "bag"];
     let path = |name: &str| format!("/v1/views/{name}/changes");
     let mut followers = vec![];
     for name in names {
-        followers.push((name, SseClient::start(&server.http, &path(name), "").await, Copy::default()));
+        followers.push((
+            name,
+            SseClient::start(&server.http, &path(name), "").await,
+            Copy::default(),
+        ));
     }
     let mut client = client;
     for round in 0..12 {
@@ -166,8 +185,12 @@ async fn applying_a_feed_reproduces_its_view() {
             let statement = match random.random_range(0..4) {
                 0 => format!("DELETE FROM t WHERE k = {k}"),
                 1 => format!("UPDATE t SET g = {g} WHERE k % 7 = {}", k % 7),
-                2 => format!("UPDATE t SET s = 'b' WHERE k = {k}; UPDATE t SET s = 'a' WHERE k = {k}"),
-                _ => format!("INSERT INTO t VALUES ({k}, {g}, 'x{g}') ON CONFLICT (k) DO UPDATE SET g = excluded.g"),
+                2 => format!(
+                    "UPDATE t SET s = 'b' WHERE k = {k}; UPDATE t SET s = 'a' WHERE k = {k}"
+                ),
+                _ => format!(
+                    "INSERT INTO t VALUES ({k}, {g}, 'x{g}') ON CONFLICT (k) DO UPDATE SET g = excluded.g"
+                ),
             };
             run(&client, &statement).await;
         }
@@ -176,7 +199,10 @@ async fn applying_a_feed_reproduces_its_view() {
                 // Nobody reads for a while.
                 0 => {}
                 1 => copy.becomes(follower, &server, name).await,
-                _ => *follower = SseClient::start(&server.http, &path(name), &follower.last.clone()).await,
+                _ => {
+                    *follower =
+                        SseClient::start(&server.http, &path(name), &follower.last.clone()).await
+                }
             }
         }
         if round % 5 == 4 {
@@ -184,7 +210,8 @@ async fn applying_a_feed_reproduces_its_view() {
             server = TestServer::start(dir.path());
             client = server.connect().await;
             for (name, follower, _) in &mut followers {
-                *follower = SseClient::start(&server.http, &path(name), &follower.last.clone()).await;
+                *follower =
+                    SseClient::start(&server.http, &path(name), &follower.last.clone()).await;
             }
         }
     }
@@ -251,10 +278,11 @@ async fn subscription_cursors_resume_at_their_position() {
     shown.sort();
     assert_eq!(shown, ["f 1 1 c", "f 1 3 d", "f 1 4 e", "t NULL NULL NULL"]);
     assert!(rows(&waiting, "FETCH 5 FROM w WITH (timeout = '100ms')").await.is_empty());
-    let (fetched, ()) = tokio::join!(rows(&waiting, "FETCH 5 FROM w WITH (timeout = '30s')"), async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        run(&client, "INSERT INTO t VALUES (5, 'f')").await;
-    });
+    let (fetched, ()) =
+        tokio::join!(rows(&waiting, "FETCH 5 FROM w WITH (timeout = '30s')"), async {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            run(&client, "INSERT INTO t VALUES (5, 'f')").await;
+        });
     assert_eq!(fetched[0][..3], ["5", "f", "Insert"]);
     run(&waiting, "CLOSE w").await;
     assert_eq!(refused(&waiting, "FETCH 1 FROM w").await.0, "34000");
@@ -267,22 +295,29 @@ async fn subscribe_gives_rows_as_they_are_committed() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    let (reader, connection) = tokio_postgres::connect(&format!("postgres://root@{}/dev", server.pg), NoTls).await.expect("connects");
+    let (reader, connection) =
+        tokio_postgres::connect(&format!("postgres://root@{}/dev", server.pg), NoTls)
+            .await
+            .expect("connects");
     let connection = tokio::spawn(connection);
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY); INSERT INTO t VALUES (1)").await;
     let copied = tokio::spawn(async move {
         use futures::StreamExt;
-        let mut rows = std::pin::pin!(reader.copy_out("COPY (SUBSCRIBE TO t) TO STDOUT").await.expect("begins"));
+        let mut rows = std::pin::pin!(
+            reader.copy_out("COPY (SUBSCRIBE TO t) TO STDOUT").await.expect("begins")
+        );
         let mut text = String::new();
         while text.lines().count() < 2 {
-            text += std::str::from_utf8(&rows.next().await.expect("a row").expect("a row")).expect("text");
+            text += std::str::from_utf8(&rows.next().await.expect("a row").expect("a row"))
+                .expect("text");
         }
         text
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
     run(&client, "INSERT INTO t VALUES (2)").await;
     let text = tokio::time::timeout(TIMEOUT, copied).await.expect("in time").expect("read");
-    let mut told: Vec<&str> = text.lines().filter_map(|line| line.split_once('\t')).map(|(_, rest)| rest).collect();
+    let mut told: Vec<&str> =
+        text.lines().filter_map(|line| line.split_once('\t')).map(|(_, rest)| rest).collect();
     // If the reader was late, both were there when it began, in any order.
     told.sort_unstable();
     assert_eq!(told, ["1\t1", "1\t2"]);
@@ -319,7 +354,10 @@ async fn a_websocket_gets_the_same_events() {
     let (_, refused) = shake("Origin: https://other.example.com\r\n").await;
     assert!(refused.starts_with("HTTP/1.1 403"), "pages of other sites cannot read: {refused}");
     let (mut socket, head) = shake("").await;
-    assert!(head.starts_with("HTTP/1.1 101") && head.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="), "{head}");
+    assert!(
+        head.starts_with("HTTP/1.1 101") && head.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="),
+        "{head}"
+    );
     let mut told = vec![];
     while told.len() < 4 {
         if told.len() == 3 {

@@ -5,7 +5,9 @@ use crate::passwords::post;
 use std::os::unix::fs::PermissionsExt;
 
 fn source(path: &str) -> String {
-    format!("CREATE TABLE lines (line VARCHAR) WITH (connector = 'file', path = '{path}') FORMAT PLAIN ENCODE CSV")
+    format!(
+        "CREATE TABLE lines (line VARCHAR) WITH (connector = 'file', path = '{path}') FORMAT PLAIN ENCODE CSV"
+    )
 }
 
 #[tokio::test]
@@ -17,10 +19,18 @@ async fn files_of_the_system_are_not_read() {
         std::fs::write(folder.join("a.csv"), "line\nseen\n").expect("written");
     }
     let server = TestServer::start(&dir.path().join("data"));
-    let mode = std::fs::metadata(dir.path().join("data")).expect("it is there").permissions().mode();
+    let mode =
+        std::fs::metadata(dir.path().join("data")).expect("it is there").permissions().mode();
     assert_eq!(mode & 0o777, 0o700, "what the server keeps is nobody else's");
     let client = server.connect().await;
-    for path in ["/etc/passwd", "/etc/*", "fs:///etc/passwd", "/proc/self/environ", "/root/.ssh/id_rsa", "/**/passwd"] {
+    for path in [
+        "/etc/passwd",
+        "/etc/*",
+        "fs:///etc/passwd",
+        "/proc/self/environ",
+        "/root/.ssh/id_rsa",
+        "/**/passwd",
+    ] {
         let (state, _) = refused(&client, &source(path)).await;
         assert_eq!(state, "42501", "{path}");
         assert!(post(&server, None, &source(path)).await.contains("42501"), "{path}");
@@ -34,10 +44,23 @@ async fn files_of_the_system_are_not_read() {
     run(&client, "DROP TABLE lines").await;
     assert_eq!(server.stop(), Some(0));
 
-    let server = TestServer::start_with(&dir.path().join("data"), &["--file-roots", &open.display().to_string()], &[]);
+    let server = TestServer::start_with(
+        &dir.path().join("data"),
+        &["--file-roots", &open.display().to_string()],
+        &[],
+    );
     let client = server.connect().await;
-    for path in [shut.join("a.csv"), open.join("../shut/a.csv"), dir.path().join("*/a.csv"), "/etc/passwd".into()] {
-        assert_eq!(refused(&client, &source(&path.display().to_string())).await.0, "42501", "{path:?}");
+    for path in [
+        shut.join("a.csv"),
+        open.join("../shut/a.csv"),
+        dir.path().join("*/a.csv"),
+        "/etc/passwd".into(),
+    ] {
+        assert_eq!(
+            refused(&client, &source(&path.display().to_string())).await.0,
+            "42501",
+            "{path:?}"
+        );
     }
     run(&client, &source(&open.join("*.csv").display().to_string())).await;
     until(&client, "SELECT line FROM lines", |r| r == [["seen"]]).await;
@@ -52,7 +75,9 @@ async fn access_keys_are_redacted() {
     run(&client, &format!("CREATE TABLE hook (id INT) WITH (connector = 'webhook', signature.secret = '{KEY}', signature.header = 'x')"))
         .await;
     // Nothing listens there. The error names the path without its key.
-    let path = format!("s3://bucket/a.csv?endpoint=http://127.0.0.1:1&access_key_id=me&secret_access_key={KEY}");
+    let path = format!(
+        "s3://bucket/a.csv?endpoint=http://127.0.0.1:1&access_key_id=me&secret_access_key={KEY}"
+    );
     run(&client, &source(&path)).await;
     let answer = post(&server, None, &source(&path)).await;
     assert!(answer.contains("42P07") && !answer.contains(KEY), "{answer}");
@@ -79,7 +104,13 @@ async fn access_keys_are_redacted() {
         assert!(!shown.contains(KEY), "{path}: {shown}");
     }
     let store = format!("s3://bucket/x?access_key_id=me&secret_access_key={KEY}");
-    let output = program().args(["config", "--store-url", &store, "--root-password", KEY]).output().expect("it runs");
+    let output = program()
+        .args(["config", "--store-url", &store, "--root-password", KEY])
+        .output()
+        .expect("it runs");
     let shown = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success() && shown.contains("s3://bucket") && !shown.contains(KEY), "{shown}");
+    assert!(
+        output.status.success() && shown.contains("s3://bucket") && !shown.contains(KEY),
+        "{shown}"
+    );
 }

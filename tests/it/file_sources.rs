@@ -50,9 +50,10 @@ async fn ndjson_files_of_all_kinds() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     // A duplicate key takes the last value (docs/connectors.md), as Postgres' jsonb does.
-    for (file, mode, good, bad) in
-        [("mixed.ndjson", "immutable", vec!["1", "2", "5", "7"], vec!["4", "6", "7"]), ("unterminated.ndjson", "append", vec!["1"], vec![])]
-    {
+    for (file, mode, good, bad) in [
+        ("mixed.ndjson", "immutable", vec!["1", "2", "5", "7"], vec!["4", "6", "7"]),
+        ("unterminated.ndjson", "append", vec!["1"], vec![]),
+    ] {
         let table = file.trim_end_matches(".ndjson");
         let path = folder.join(file);
         run(
@@ -68,14 +69,28 @@ async fn ndjson_files_of_all_kinds() {
     }
 }
 
-async fn check(client: &tokio_postgres::Client, table: &str, path: &Path, good: &[&str], bad: &[&str]) {
+async fn check(
+    client: &tokio_postgres::Client,
+    table: &str,
+    path: &Path,
+    good: &[&str],
+    bad: &[&str],
+) {
     let ids = format!("SELECT id FROM {table} ORDER BY id");
     let wanted: Vec<Vec<String>> = good.iter().map(|id| vec![(*id).to_owned()]).collect();
     until(client, &ids, |r| r == wanted).await;
-    let lines = format!("SELECT source_position, message FROM eddy_catalog.errors WHERE source_position LIKE '%{}%'", path.display());
+    let lines = format!(
+        "SELECT source_position, message FROM eddy_catalog.errors WHERE source_position LIKE '%{}%'",
+        path.display()
+    );
     let errors = until(client, &lines, |r| r.len() == bad.len()).await;
-    let mut seen: Vec<String> =
-        errors.iter().map(|r| serde_json::from_str::<serde_json::Value>(&r[0]).expect("a JSON position")["line"].to_string()).collect();
+    let mut seen: Vec<String> = errors
+        .iter()
+        .map(|r| {
+            serde_json::from_str::<serde_json::Value>(&r[0]).expect("a JSON position")["line"]
+                .to_string()
+        })
+        .collect();
     seen.sort();
     assert_eq!(seen, bad, "{table}: {errors:?}");
     // Nothing more comes afterwards.
@@ -87,7 +102,8 @@ async fn records_of_csv_files_are_read_again() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(&dir.path().join("data"));
     let client = server.connect().await;
-    let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("written");
+    let write =
+        |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("written");
     write("a.csv", "total;id;more\n5;1;x\nmany;2;x\n\"a;b\";3;x\n");
     write("b.csv", "\u{feff}\nID;total\n4;few\n4;1;1\n");
     let path = dir.path().join("*.csv");
@@ -97,10 +113,18 @@ async fn records_of_csv_files_are_read_again() {
         &format!("CREATE TABLE t (id INT PRIMARY KEY, total INT) WITH (connector = 'file', path = '{}') {format}", path.display()),
     )
     .await;
-    until(&client, "SELECT count(*) FROM eddy_catalog.errors WHERE kind = 'decode' AND payload IS NOT NULL", |r| r == [["4"]]).await;
+    until(
+        &client,
+        "SELECT count(*) FROM eddy_catalog.errors WHERE kind = 'decode' AND payload IS NOT NULL",
+        |r| r == [["4"]],
+    )
+    .await;
     run(&client, "CREATE TABLE texts (id INT PRIMARY KEY, total TEXT)").await;
     run(&client, "REPLAY ERRORS OF t INTO texts").await;
-    assert_eq!(rows(&client, "SELECT * FROM texts ORDER BY id").await, [["2", "many"], ["3", "a;b"], ["4", "few"]]);
+    assert_eq!(
+        rows(&client, "SELECT * FROM texts ORDER BY id").await,
+        [["2", "many"], ["3", "a;b"], ["4", "few"]]
+    );
     // Without the file, the field names are unknown.
     run(&client, "DELETE FROM texts").await;
     std::fs::remove_file(dir.path().join("b.csv")).expect("removed");

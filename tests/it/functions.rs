@@ -71,10 +71,29 @@ const KNOWN_SIGNATURES: [&str; 5] = [
 fn samples(of: ArgType) -> &'static [&'static str] {
     match of {
         ArgType::Bool => &["true", "false"],
-        ArgType::Int2 => &["0::int2", "1::int2", "(-1)::int2", "7::int2", "32767::int2", "(-32768)::int2"],
-        ArgType::Int4 => &["0", "1", "-1", "2", "3", "-3", "5", "10", "64", "100", "2147483647", "(-2147483648)"],
-        ArgType::Int8 => &["0::int8", "1::int8", "(-1)::int8", "3::int8", "12::int8", "9223372036854775807", "(-9223372036854775808)"],
-        ArgType::Float4 => &["0::float4", "1.5::float4", "(-2.25)::float4", "1e6::float4", "'NaN'::float4", "'Infinity'::float4"],
+        ArgType::Int2 => {
+            &["0::int2", "1::int2", "(-1)::int2", "7::int2", "32767::int2", "(-32768)::int2"]
+        }
+        ArgType::Int4 => {
+            &["0", "1", "-1", "2", "3", "-3", "5", "10", "64", "100", "2147483647", "(-2147483648)"]
+        }
+        ArgType::Int8 => &[
+            "0::int8",
+            "1::int8",
+            "(-1)::int8",
+            "3::int8",
+            "12::int8",
+            "9223372036854775807",
+            "(-9223372036854775808)",
+        ],
+        ArgType::Float4 => &[
+            "0::float4",
+            "1.5::float4",
+            "(-2.25)::float4",
+            "1e6::float4",
+            "'NaN'::float4",
+            "'Infinity'::float4",
+        ],
         ArgType::Float8 => &[
             "0::float8",
             "1::float8",
@@ -127,7 +146,9 @@ fn samples(of: ArgType) -> &'static [&'static str] {
             "'hex'",
         ],
         ArgType::Bytea => &["'\\x'::bytea", "'\\x00ff10'::bytea", "'abc'::bytea", "'\\x61'::bytea"],
-        ArgType::Date => &["date '2024-02-29'", "date '1999-12-31'", "date '0044-03-15 BC'", "date 'infinity'"],
+        ArgType::Date => {
+            &["date '2024-02-29'", "date '1999-12-31'", "date '0044-03-15 BC'", "date 'infinity'"]
+        }
         ArgType::Time => &["time '00:00'", "time '13:45:30.5'", "time '23:59:59.999999'"],
         ArgType::Timestamp => &[
             "timestamp '2024-02-29 13:45:30.123456'",
@@ -135,9 +156,11 @@ fn samples(of: ArgType) -> &'static [&'static str] {
             "timestamp '0044-03-15 BC'",
             "timestamp '2024-07-01'",
         ],
-        ArgType::Timestamptz => {
-            &["timestamptz '2024-02-29 13:45:30.123456+00'", "timestamptz '1970-01-01 00:00+00'", "timestamptz '2024-07-01 12:00+02'"]
-        }
+        ArgType::Timestamptz => &[
+            "timestamptz '2024-02-29 13:45:30.123456+00'",
+            "timestamptz '1970-01-01 00:00+00'",
+            "timestamptz '2024-07-01 12:00+02'",
+        ],
         ArgType::Interval => &[
             "interval '0'",
             "interval '1 day'",
@@ -146,11 +169,20 @@ fn samples(of: ArgType) -> &'static [&'static str] {
             "interval '15 minutes'",
             "interval '-1 mons +3 days'",
         ],
-        ArgType::Inet => {
-            &["'10.1.2.3'::inet", "'10.1.2.3/12'::inet", "'0.0.0.0/0'::inet", "'255.255.255.255'::inet", "'2001:db8::7/64'::inet"]
+        ArgType::Inet => &[
+            "'10.1.2.3'::inet",
+            "'10.1.2.3/12'::inet",
+            "'0.0.0.0/0'::inet",
+            "'255.255.255.255'::inet",
+            "'2001:db8::7/64'::inet",
+        ],
+        ArgType::Cidr => {
+            &["'10/8'::cidr", "'192.168.1.128/25'::cidr", "'0/0'::cidr", "'2001:db8::/32'::cidr"]
         }
-        ArgType::Cidr => &["'10/8'::cidr", "'192.168.1.128/25'::cidr", "'0/0'::cidr", "'2001:db8::/32'::cidr"],
-        ArgType::Uuid => &["'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'::uuid", "'00000000-0000-0000-0000-000000000000'::uuid"],
+        ArgType::Uuid => &[
+            "'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'::uuid",
+            "'00000000-0000-0000-0000-000000000000'::uuid",
+        ],
         ArgType::Jsonb => &[
             "'{\"a\": 1, \"b\": [1, 2.50, {\"c\": null}], \"x\": \"y\"}'::jsonb",
             "'[1, \"a\", null, [2]]'::jsonb",
@@ -161,14 +193,27 @@ fn samples(of: ArgType) -> &'static [&'static str] {
             "'12.50'::jsonb",
             "'true'::jsonb",
         ],
-        ArgType::JsonText => {
-            &["'{\"b\":  [1, 2.50], \"a\": 1, \"a\": null}'::json", "'[1,\"a\", [2]]'::json", "'null'::json", "' 12.50'::json"]
-        }
+        ArgType::JsonText => &[
+            "'{\"b\":  [1, 2.50], \"a\": 1, \"a\": null}'::json",
+            "'[1,\"a\", [2]]'::json",
+            "'null'::json",
+            "' 12.50'::json",
+        ],
         ArgType::TimeTz => &["timetz '00:00+00'", "timetz '13:45:30.5-03:30'"],
-        ArgType::AnyRange => &["'[1,3)'::int4range", "'[3,)'::int4range", "'(,2]'::int4range", "'empty'::int4range"],
-        ArgType::List(ArgType::Text) => &["array['a', 'b']", "'{}'::text[]", "array['b', NULL, 'c']", "array['0', '-1']", "array['a']"],
+        ArgType::AnyRange => {
+            &["'[1,3)'::int4range", "'[3,)'::int4range", "'(,2]'::int4range", "'empty'::int4range"]
+        }
+        ArgType::List(ArgType::Text) => &[
+            "array['a', 'b']",
+            "'{}'::text[]",
+            "array['b', NULL, 'c']",
+            "array['0', '-1']",
+            "array['a']",
+        ],
         ArgType::List(_) => &["array[1, 2]", "array[3]", "'{}'::int[]"],
-        ArgType::Vector | ArgType::HalfVector => unreachable!("tests/models compares vectors with pgvector"),
+        ArgType::Vector | ArgType::HalfVector => {
+            unreachable!("tests/models compares vectors with pgvector")
+        }
         ArgType::TsVector | ArgType::TsQuery => unreachable!("tests/text_search compares these"),
         ArgType::AnyArray => &["array[1, 2, 3]", "array[2, NULL]", "'{}'::int[]", "array[3, 3]"],
         ArgType::AnyElement => &["1", "2", "3", "NULL::int"],
@@ -205,24 +250,43 @@ fn argument(overload: &Overload, position: usize) -> &'static [&'static str] {
                 "'99.9S'",
             ],
         },
-        ("to_date" | "to_timestamp", 0, ArgType::Text) => {
-            &["'2024-02-29 13:45:30'", "'29 Feb 2024'", "'20240229'", "'2024-13-01'", "'12/31/99'", "'nonsense'"]
-        }
-        ("to_date" | "to_timestamp", 1, _) => &["'YYYY-MM-DD HH24:MI:SS'", "'DD Mon YYYY'", "'YYYYMMDD'", "'MM/DD/YY'", "'YYYY-MM-DD'"],
+        ("to_date" | "to_timestamp", 0, ArgType::Text) => &[
+            "'2024-02-29 13:45:30'",
+            "'29 Feb 2024'",
+            "'20240229'",
+            "'2024-13-01'",
+            "'12/31/99'",
+            "'nonsense'",
+        ],
+        ("to_date" | "to_timestamp", 1, _) => &[
+            "'YYYY-MM-DD HH24:MI:SS'",
+            "'DD Mon YYYY'",
+            "'YYYYMMDD'",
+            "'MM/DD/YY'",
+            "'YYYY-MM-DD'",
+        ],
         ("to_number", 0, _) => &["'1,234.50'", "'-12.3'", "'  42'", "'<7>'", "'12-'"],
         ("to_number", 1, _) => &["'9,999.99'", "'99.9'", "'9999'", "'9PR'", "'99S'"],
         ("encode" | "decode", 1, _) => &["'hex'", "'base64'", "'escape'", "'none'"],
         ("decode", 0, _) => &["'00ff'", "'YWJj'", "'a\\000'", "'xyz'"],
-        ("convert_from" | "convert_to" | "length", 1, ArgType::Text) => &["'UTF8'", "'utf-8'", "'nothing'"],
+        ("convert_from" | "convert_to" | "length", 1, ArgType::Text) => {
+            &["'UTF8'", "'utf-8'", "'nothing'"]
+        }
         ("make_interval", _, ArgType::Int4) => &["0", "1", "-3", "15", "100"],
         ("make_date" | "make_timestamp" | "make_timestamptz" | "make_time", _, ArgType::Int4) => {
             &["1", "2", "12", "2024", "0", "29", "23", "-5"]
         }
         ("make_timestamptz", 6, _) => &["'UTC'", "'Europe/Berlin'", "'+03'"],
-        (name, 1, ArgType::Text) if name.starts_with("regexp") || matches!(name, "~" | "~*" | "!~" | "!~*") => {
+        (name, 1, ArgType::Text)
+            if name.starts_with("regexp") || matches!(name, "~" | "~*" | "!~" | "!~*") =>
+        {
             &["'a'", "'[a-z]+'", "'(l+)(o)'", "'\\s'", "'^x?'", "'('", "'b|c'", "''"]
         }
-        (name, _, ArgType::Text) if name.starts_with("regexp") && position > 1 && !(name == "regexp_replace" && position == 2) => {
+        (name, _, ArgType::Text)
+            if name.starts_with("regexp")
+                && position > 1
+                && !(name == "regexp_replace" && position == 2) =>
+        {
             &["'g'", "'i'", "''", "'z'"]
         }
         _ => samples(of),
@@ -264,8 +328,13 @@ fn calls(overload: &Overload, random: &mut SmallRng, count: usize) -> BTreeSet<S
     let possible: usize = (0..overload.args.len()).map(|i| choice(i).len()).product();
     for number in 0..count * 3 {
         let length = overload.args.len() + if overload.variadic { number % 3 } else { 0 };
-        let args = (0..length)
-            .map(|i| if number == i { typed_null(parameter(i)) } else { choice(i)[random.random_range(0..choice(i).len())].to_owned() });
+        let args = (0..length).map(|i| {
+            if number == i {
+                typed_null(parameter(i))
+            } else {
+                choice(i)[random.random_range(0..choice(i).len())].to_owned()
+            }
+        });
         found.insert(call(overload.name, &args.collect::<Vec<_>>()));
         if found.len() >= count.min(possible + overload.args.len()) {
             break;
@@ -277,10 +346,31 @@ fn calls(overload: &Overload, random: &mut SmallRng, count: usize) -> BTreeSet<S
 /// Arithmetic, comparisons and casts, which are not in the registry.
 fn operators(random: &mut SmallRng, count: usize) -> Vec<(String, BTreeSet<String>)> {
     use ArgType::*;
-    let all = [Bool, Int2, Int4, Int8, Float4, Float8, Numeric, Text, Bytea, Date, Time, Timestamp, Timestamptz, Interval, Uuid, Jsonb];
+    let all = [
+        Bool,
+        Int2,
+        Int4,
+        Int8,
+        Float4,
+        Float8,
+        Numeric,
+        Text,
+        Bytea,
+        Date,
+        Time,
+        Timestamp,
+        Timestamptz,
+        Interval,
+        Uuid,
+        Jsonb,
+    ];
     let mut found = Vec::new();
     let mut pick = |of: ArgType| {
-        if random.random_range(0..8) == 0 { typed_null(of) } else { samples(of)[random.random_range(0..samples(of).len())].to_owned() }
+        if random.random_range(0..8) == 0 {
+            typed_null(of)
+        } else {
+            samples(of)[random.random_range(0..samples(of).len())].to_owned()
+        }
     };
     let number = |t: ArgType| matches!(t, Int2 | Int4 | Int8 | Float4 | Float8 | Numeric);
     let time = |t: ArgType| matches!(t, Date | Time | Timestamp | Timestamptz | Interval);
@@ -293,11 +383,14 @@ fn operators(random: &mut SmallRng, count: usize) -> Vec<(String, BTreeSet<Strin
                     || (number(left) && number(right))
                     || (time(left) && time(right))
                     || (!is_comparison && (left == Interval || right == Interval));
-                let calls = (0..if has { count / 2 } else { 1 }).map(|_| format!("{} {op} {}", pick(left), pick(right))).collect();
+                let calls = (0..if has { count / 2 } else { 1 })
+                    .map(|_| format!("{} {op} {}", pick(left), pick(right)))
+                    .collect();
                 found.push((format!("{} {op} {}", left.name(), right.name()), calls));
             }
             if left != right {
-                let calls = (0..count / 4).map(|_| format!("({})::{}", pick(left), right.name())).collect();
+                let calls =
+                    (0..count / 4).map(|_| format!("({})::{}", pick(left), right.name())).collect();
                 found.push((format!("{}::{}", left.name(), right.name()), calls));
             }
         }
@@ -309,13 +402,20 @@ fn operators(random: &mut SmallRng, count: usize) -> Vec<(String, BTreeSet<Strin
 async fn answer(client: &Client, expression: &str) -> String {
     match client.simple_query(&format!("SELECT {expression}")).await {
         Ok(messages) => {
-            let row =
-                messages.iter().find_map(|m| if let SimpleQueryMessage::Row(row) = m { Some(row.get(0).map(str::to_owned)) } else { None });
+            let row = messages.iter().find_map(|m| {
+                if let SimpleQueryMessage::Row(row) = m {
+                    Some(row.get(0).map(str::to_owned))
+                } else {
+                    None
+                }
+            });
             row.flatten().unwrap_or_else(|| "NULL".into())
         }
         Err(e) => match e.code() {
             // Which of three SQLSTATEs an invalid time gets depends on how far it was parsed. DATE + unknown gets one of them, or is ambiguous.
-            Some(code) if ["22007", "22008", "22023", "42725"].contains(&code.code()) => "ERROR 22007".into(),
+            Some(code) if ["22007", "22008", "22023", "42725"].contains(&code.code()) => {
+                "ERROR 22007".into()
+            }
             Some(code) => format!("ERROR {}", code.code()),
             None => format!("LOST {e}"),
         },
@@ -328,7 +428,8 @@ fn plain(text: &str) -> String {
     if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         return text.to_owned();
     }
-    let trimmed = if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text };
+    let trimmed =
+        if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text };
     if matches!(trimmed, "-0" | "-" | "") { "0".into() } else { trimmed.to_owned() }
 }
 
@@ -338,11 +439,20 @@ fn is_of_range(call: &str, ours: &str, theirs: &str) -> bool {
     let is_span = call.contains("interval") || call.contains("time '");
     match ours {
         "ERROR 22003" => is_long,
-        "ERROR 22007" => is_span && !theirs.starts_with("ERROR") && (call.contains(['*', '/']) || call.contains("make_interval")),
+        "ERROR 22007" => {
+            is_span
+                && !theirs.starts_with("ERROR")
+                && (call.contains(['*', '/']) || call.contains("make_interval"))
+        }
         "Infinity" | "-Infinity" => theirs == "ERROR 22003",
         // A text beside a DATE may be an interval here.
-        _ if call.starts_with("NULL::date + '") || call.ends_with("' + NULL::date") => ours == "NULL" && theirs == "ERROR 22007",
-        _ => (call.contains("+ date") || (call.starts_with("date ") && call.contains(" + '"))) && theirs == "ERROR 22007",
+        _ if call.starts_with("NULL::date + '") || call.ends_with("' + NULL::date") => {
+            ours == "NULL" && theirs == "ERROR 22007"
+        }
+        _ => {
+            (call.contains("+ date") || (call.starts_with("date ") && call.contains(" + '")))
+                && theirs == "ERROR 22007"
+        }
     }
 }
 
@@ -350,7 +460,9 @@ fn is_of_range(call: &str, ours: &str, theirs: &str) -> bool {
 fn is_near(ours: &str, theirs: &str) -> bool {
     let digits = |t: &str| t.bytes().filter(u8::is_ascii_digit).count();
     match (ours.parse::<f64>(), theirs.parse::<f64>()) {
-        (Ok(a), Ok(b)) if digits(ours).max(digits(theirs)) >= 15 => (a - b).abs() <= 4.0 * f64::EPSILON * a.abs(),
+        (Ok(a), Ok(b)) if digits(ours).max(digits(theirs)) >= 15 => {
+            (a - b).abs() <= 4.0 * f64::EPSILON * a.abs()
+        }
         _ => false,
     }
 }
@@ -359,12 +471,16 @@ fn is_near(ours: &str, theirs: &str) -> bool {
 #[ignore = "nightly"]
 async fn functions_are_those_of_postgres() {
     let postgres = PostgresServer::start().await;
-    let (theirs, connection) = tokio_postgres::connect(&postgres.parameters, NoTls).await.expect("connects");
+    let (theirs, connection) =
+        tokio_postgres::connect(&postgres.parameters, NoTls).await.expect("connects");
     tokio::spawn(connection);
     let dir = tempfile::tempdir().unwrap();
     let server = TestServer::start(dir.path());
     let ours = server.connect().await;
-    theirs.batch_execute("CREATE EXTENSION pgcrypto; CREATE EXTENSION \"uuid-ossp\"").await.unwrap();
+    theirs
+        .batch_execute("CREATE EXTENSION pgcrypto; CREATE EXTENSION \"uuid-ossp\"")
+        .await
+        .unwrap();
     // PostgreSQL takes its time for the factorial of a large number.
     theirs.batch_execute("SET statement_timeout = 300").await.unwrap();
     ours.batch_execute("SET statement_timeout = 2000").await.unwrap();
@@ -374,7 +490,11 @@ async fn functions_are_those_of_postgres() {
     let count = if nightly() { CALLS } else { CALLS / 4 };
     let mut all: Vec<(String, BTreeSet<String>)> = Vec::new();
     // `tests/models` compares those of vectors with pgvector, and `tests/text_search` its own with PostgreSQL.
-    for overload in chapters().into_iter().filter(|(name, _)| !matches!(*name, "Vectors" | "Text search")).flat_map(|(_, all)| all) {
+    for overload in chapters()
+        .into_iter()
+        .filter(|(name, _)| !matches!(*name, "Vectors" | "Text search"))
+        .flat_map(|(_, all)| all)
+    {
         // Without an origin `date_bin` is ours.
         let is_ours = OURS.contains(&overload.name)
             || overload.name.starts_with("eddy_")
@@ -385,7 +505,9 @@ async fn functions_are_those_of_postgres() {
     }
     all.extend(operators(&mut random, count));
     let (mut signatures, mut compared, mut differences) = (0, 0, Vec::new());
-    for (signature, calls) in all.iter().filter(|(s, _)| s.contains(&wanted) && !KNOWN_SIGNATURES.contains(&s.as_str())) {
+    for (signature, calls) in
+        all.iter().filter(|(s, _)| s.contains(&wanted) && !KNOWN_SIGNATURES.contains(&s.as_str()))
+    {
         signatures += 1;
         for call in calls.iter().filter(|c| !KNOWN.iter().any(|k| c.contains(k))) {
             let b = answer(&theirs, call).await;
@@ -395,7 +517,10 @@ async fn functions_are_those_of_postgres() {
             let start = std::time::Instant::now();
             let a = answer(&ours, call).await;
             if start.elapsed().as_secs() > 0 {
-                differences.push(format!("{signature}\n    SELECT {call}\n    {:?}\n    at once", start.elapsed()));
+                differences.push(format!(
+                    "{signature}\n    SELECT {call}\n    {:?}\n    at once",
+                    start.elapsed()
+                ));
             }
             compared += 1;
             if plain(&a) != plain(&b) && !is_near(&a, &b) && !is_of_range(call, &a, &b) {

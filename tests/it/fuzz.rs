@@ -33,7 +33,8 @@ fn changed(input: &[u8], other: &[u8], random: &mut SmallRng) -> Vec<u8> {
 fn feed_all(door: FuzzTarget, inputs: &[Vec<u8>], time: Duration, pg: &str, http: &str) {
     let give = |input: &[u8]| {
         let answered = feed::feed(door, input, pg, http);
-        answered.unwrap_or_else(|e| panic!("{door:?}: {e} after {:?}", String::from_utf8_lossy(input)));
+        answered
+            .unwrap_or_else(|e| panic!("{door:?}: {e} after {:?}", String::from_utf8_lossy(input)));
     };
     inputs.iter().for_each(|input| give(input));
     let (start, mut random) = (Instant::now(), SmallRng::seed_from_u64(7));
@@ -53,16 +54,23 @@ async fn the_server_survives_the_mutated_corpus() {
     for (name, door) in DOORS {
         run(&root, SETUP).await;
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(name);
-        let files = std::fs::read_dir(&folder).expect("inputs").map(|file| file.expect("a file").path());
+        let files =
+            std::fs::read_dir(&folder).expect("inputs").map(|file| file.expect("a file").path());
         let mut files: Vec<_> = files.collect();
         files.sort();
-        let inputs: Vec<Vec<u8>> = files.iter().map(|file| std::fs::read(file).expect("an input")).collect();
+        let inputs: Vec<Vec<u8>> =
+            files.iter().map(|file| std::fs::read(file).expect("an input")).collect();
         let (pg, http) = (server.pg.clone(), server.http.clone());
-        tokio::task::spawn_blocking(move || feed_all(door, &inputs, time, &pg, &http)).await.expect("the server is well");
+        tokio::task::spawn_blocking(move || feed_all(door, &inputs, time, &pg, &http))
+            .await
+            .expect("the server is well");
         assert_eq!(value(&root, "SELECT count(*) FROM f.t WHERE id IS NULL").await, "0", "{name}");
     }
     let metrics = request(&server, "GET", "/metrics", None).1;
-    let panics: Vec<&str> = metrics.lines().filter(|line| line.starts_with("eddyline_statement_panics_total")).collect();
+    let panics: Vec<&str> = metrics
+        .lines()
+        .filter(|line| line.starts_with("eddyline_statement_panics_total"))
+        .collect();
     assert!(panics.is_empty(), "{panics:?}");
     assert_eq!(server.stop(), Some(0));
 }

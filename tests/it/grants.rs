@@ -5,7 +5,9 @@
 use crate::harness::{TestServer, error_text, refused, rows, run, value};
 use crate::passwords::{login, post};
 use eddyline_protocol::RelationKind;
-use eddyline_protocol::privileges::Privilege::{self, Create, Delete, Execute, Insert, Select, Temporary, Update, Usage};
+use eddyline_protocol::privileges::Privilege::{
+    self, Create, Delete, Execute, Insert, Select, Temporary, Update, Usage,
+};
 use tokio_postgres::Client;
 
 /// What an action requires.
@@ -57,7 +59,10 @@ fn of_relation(kind: RelationKind) -> Row {
                 ("SELECT * FROM s.t FOR UPDATE", Rights(&[Select, Update])),
                 ("INSERT INTO s.t SELECT 1, 1 WHERE false", Rights(&[Insert])),
                 ("INSERT INTO s.t SELECT 1, 1 WHERE false RETURNING k", Rights(&[Insert, Select])),
-                ("INSERT INTO s.t VALUES (1, 1) ON CONFLICT (k) DO UPDATE SET v = excluded.v", Rights(&[Insert, Update, Select])),
+                (
+                    "INSERT INTO s.t VALUES (1, 1) ON CONFLICT (k) DO UPDATE SET v = excluded.v",
+                    Rights(&[Insert, Update, Select]),
+                ),
                 ("INSERT INTO w.open SELECT k FROM s.t WHERE false", Rights(&[Select])),
                 ("UPDATE s.t SET v = 1 WHERE k = 0", Rights(&[Update, Select])),
                 ("UPDATE w.open SET k = 1 WHERE k IN (SELECT -1 FROM s.t)", Rights(&[Select])),
@@ -96,12 +101,21 @@ fn of_relation(kind: RelationKind) -> Row {
             "SOURCE s.src",
             vec![
                 ("EXPLAIN CREATE MATERIALIZED VIEW w.x AS SELECT k FROM s.src", Rights(&[Select])),
-                ("EXPLAIN CREATE SINK w.x FROM s.src WITH (connector = 'blackhole')", Rights(&[Select])),
+                (
+                    "EXPLAIN CREATE SINK w.x FROM s.src WITH (connector = 'blackhole')",
+                    Rights(&[Select]),
+                ),
                 ("COMMENT ON SOURCE s.src IS NULL", Owner),
                 ("DROP SOURCE s.src", Owner),
             ],
         ),
-        RelationKind::Sink => ("SINK s.snk", vec![("COMMENT ON SINK s.snk IS NULL", Owner), ("ALTER SINK s.snk OWNER TO olga", Owner)]),
+        RelationKind::Sink => (
+            "SINK s.snk",
+            vec![
+                ("COMMENT ON SINK s.snk IS NULL", Owner),
+                ("ALTER SINK s.snk OWNER TO olga", Owner),
+            ],
+        ),
         RelationKind::Sequence => (
             "SEQUENCE s.sq",
             vec![
@@ -119,13 +133,23 @@ fn of_relation(kind: RelationKind) -> Row {
                 ("ALTER FUNCTION s.f(int) OWNER TO olga", Owner),
             ],
         ),
-        RelationKind::Index => ("INDEX s.i", vec![("COMMENT ON INDEX s.i IS NULL", Owner), ("ALTER INDEX s.i OWNER TO olga", Owner)]),
-        RelationKind::Type => {
-            ("TYPE s.mood", vec![("ALTER TYPE s.mood ADD VALUE IF NOT EXISTS 'glad'", Owner), ("ALTER TYPE s.mood OWNER TO olga", Owner)])
-        }
+        RelationKind::Index => (
+            "INDEX s.i",
+            vec![("COMMENT ON INDEX s.i IS NULL", Owner), ("ALTER INDEX s.i OWNER TO olga", Owner)],
+        ),
+        RelationKind::Type => (
+            "TYPE s.mood",
+            vec![
+                ("ALTER TYPE s.mood ADD VALUE IF NOT EXISTS 'glad'", Owner),
+                ("ALTER TYPE s.mood OWNER TO olga", Owner),
+            ],
+        ),
         RelationKind::Subscription => (
             "SUBSCRIPTION s.feed",
-            vec![("COMMENT ON SUBSCRIPTION s.feed IS NULL", Owner), ("ALTER SUBSCRIPTION s.feed OWNER TO olga", Owner)],
+            vec![
+                ("COMMENT ON SUBSCRIPTION s.feed IS NULL", Owner),
+                ("ALTER SUBSCRIPTION s.feed OWNER TO olga", Owner),
+            ],
         ),
     }
 }
@@ -158,7 +182,10 @@ fn others() -> Vec<Row> {
         (
             "CONNECTION con",
             vec![
-                ("EXPLAIN CREATE SINK w.x FROM w.log WITH (connector = 'kafka', topic = 't', connection = con)", Rights(&[Usage])),
+                (
+                    "EXPLAIN CREATE SINK w.x FROM w.log WITH (connector = 'kafka', topic = 't', connection = con)",
+                    Rights(&[Usage]),
+                ),
                 ("GRANT USAGE ON CONNECTION con TO olga", Owner),
             ],
         ),
@@ -201,7 +228,11 @@ async fn set_up(server: &TestServer) -> Client {
     for user in &USERS[1..] {
         run(&root, &format!("CREATE USER {user} PASSWORD '{user}'")).await;
     }
-    for sql in ["GRANT olga TO member", "GRANT CREATE ON DATABASE dev TO olga", "REVOKE TEMP ON DATABASE dev FROM PUBLIC"] {
+    for sql in [
+        "GRANT olga TO member",
+        "GRANT CREATE ON DATABASE dev TO olga",
+        "REVOKE TEMP ON DATABASE dev FROM PUBLIC",
+    ] {
         run(&root, sql).await;
     }
     for sql in [
@@ -271,14 +302,20 @@ async fn every_action_needs_its_privileges() {
     for user in USERS {
         clients.push(login(&server, user, user).await.unwrap_or_else(|e| panic!("{user}: {e}")));
     }
-    let relations = std::iter::successors(Some(RelationKind::Table), |kind| after(*kind)).map(of_relation);
+    let relations =
+        std::iter::successors(Some(RelationKind::Table), |kind| after(*kind)).map(of_relation);
     let (mut cells, mut wrong) = (0, Vec::new());
     for (object, actions) in relations.chain(others()) {
         let owner = if object == "DATABASE dev" { "root" } else { "olga" };
-        let has_rights = !["SINK", "INDEX", "SUBSCRIPTION", "TYPE"].iter().any(|kind| object.starts_with(kind));
+        let has_rights =
+            !["SINK", "INDEX", "SUBSCRIPTION", "TYPE"].iter().any(|kind| object.starts_with(kind));
         for (statement, need) in actions {
             // An action that lists no privilege works on an object of its own.
-            let needed: Vec<&str> = if let Rights(rights) = need { rights.iter().map(|r| r.name()).collect() } else { Vec::new() };
+            let needed: Vec<&str> = if let Rights(rights) = need {
+                rights.iter().map(|r| r.name()).collect()
+            } else {
+                Vec::new()
+            };
             let on = if statement == "DELETE FROM s.empty" { "TABLE s.empty" } else { object };
             let needed = if statement == "DELETE FROM s.empty" { vec!["DELETE"] } else { needed };
             if has_rights {
@@ -303,7 +340,9 @@ async fn every_action_needs_its_privileges() {
                 }
                 let answer = post(&server, Some((user, user)), statement).await;
                 if judge(state(&answer).as_deref()) != Ok(wanted) {
-                    wrong.push(format!("{user} over HTTP: {statement}: allowed is {wanted}, but {answer}"));
+                    wrong.push(format!(
+                        "{user} over HTTP: {statement}: allowed is {wanted}, but {answer}"
+                    ));
                 }
                 cells += 1;
             }
@@ -333,8 +372,15 @@ async fn views_and_open_sessions_follow_what_is_granted() {
     assert_eq!(error.code().map(|c| c.code()), Some("42501"));
     assert_eq!(refused(&nobody, "CREATE SUBSCRIPTION w.feed FROM s.t").await.0, "42501");
     // Files are read with the server's permissions, so ordinary users may not read them.
-    for path in ["/etc/passwd", "fs:///etc/passwd", "s3://bucket/x?region=a", "s3://bucket/x?access_key_id=&secret_access_key="] {
-        let sql = format!("CREATE SOURCE w.stolen (line TEXT) WITH (connector = 'file', path = '{path}') FORMAT PLAIN ENCODE CSV");
+    for path in [
+        "/etc/passwd",
+        "fs:///etc/passwd",
+        "s3://bucket/x?region=a",
+        "s3://bucket/x?access_key_id=&secret_access_key=",
+    ] {
+        let sql = format!(
+            "CREATE SOURCE w.stolen (line TEXT) WITH (connector = 'file', path = '{path}') FORMAT PLAIN ENCODE CSV"
+        );
         assert_eq!(refused(&nobody, &sql).await.0, "42501", "{path}");
     }
     // Either of two privileges suffices.
@@ -345,16 +391,25 @@ async fn views_and_open_sessions_follow_what_is_granted() {
         run(&root, &format!("REVOKE {right} ON SEQUENCE s.sq FROM nobody")).await;
     }
     // Statements and errors of others are not shown.
-    assert_eq!(value(&nobody, "SELECT count(*) FROM eddy_catalog.sessions WHERE \"user\" <> 'nobody'").await, "0");
-    assert_ne!(value(&root, "SELECT count(*) FROM eddy_catalog.sessions WHERE \"user\" <> 'root'").await, "0");
-    assert_eq!(value(&nobody, "SELECT count(*) FROM pg_stat_activity WHERE usename <> 'nobody'").await, "0");
+    assert_eq!(
+        value(&nobody, "SELECT count(*) FROM eddy_catalog.sessions WHERE \"user\" <> 'nobody'")
+            .await,
+        "0"
+    );
+    assert_ne!(
+        value(&root, "SELECT count(*) FROM eddy_catalog.sessions WHERE \"user\" <> 'root'").await,
+        "0"
+    );
+    assert_eq!(
+        value(&nobody, "SELECT count(*) FROM pg_stat_activity WHERE usename <> 'nobody'").await,
+        "0"
+    );
     // The privilege queries of client tools.
     assert_eq!(value(&nobody, "SELECT has_table_privilege('s.t', 'SELECT'), has_table_privilege('olga', 's.t', 'SELECT')").await, "f");
     assert_eq!(value(&root, "SELECT has_table_privilege('olga', 's.t', 'SELECT') AND pg_has_role('member', 'olga', 'MEMBER')").await, "t");
     let acl = value(&root, "SELECT relacl FROM pg_class WHERE relname = 'over_v'").await;
     assert_eq!(acl, "{olga=rawd/olga,nobody=r/olga}");
-    let grants =
-        "SELECT grantee, privilege_type FROM information_schema.role_table_grants WHERE table_name = 'over_v' AND grantee = 'nobody'";
+    let grants = "SELECT grantee, privilege_type FROM information_schema.role_table_grants WHERE table_name = 'over_v' AND grantee = 'nobody'";
     assert_eq!(rows(&root, grants).await, [["nobody", "SELECT"]]);
     // A user who may not log in is refused, and a dropped user has no privileges.
     run(&root, "ALTER USER \"all\" NOLOGIN").await;

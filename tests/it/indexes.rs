@@ -33,9 +33,16 @@ async fn indexes_answer_as_their_tables_do() {
         assert_eq!(rows(&client, query).await, *before, "{query}");
     }
     // It is used: few rows are read.
-    let plan = rows(&client, "EXPLAIN ANALYZE SELECT id + 1 FROM t WHERE a = 42 AND c > 0").await.concat().join("\n");
+    let plan = rows(&client, "EXPLAIN ANALYZE SELECT id + 1 FROM t WHERE a = 42 AND c > 0")
+        .await
+        .concat()
+        .join("\n");
     assert!(plan.contains("rows=50") || plan.contains("50 rows"), "{plan}");
-    let defined = rows(&client, "SELECT indexname, indexdef FROM pg_indexes WHERE tablename = 't' ORDER BY 1").await;
+    let defined = rows(
+        &client,
+        "SELECT indexname, indexdef FROM pg_indexes WHERE tablename = 't' ORDER BY 1",
+    )
+    .await;
     assert_eq!(defined[0], ["t_a_idx", "CREATE INDEX t_a_idx ON public.t USING btree (a)"]);
     assert_eq!(defined.len(), 3);
 
@@ -54,7 +61,10 @@ async fn indexes_answer_as_their_tables_do() {
     run(&client, "ALTER TABLE t ADD d int DEFAULT 9; ALTER TABLE t RENAME a TO aa; ALTER TABLE t RENAME TO t2").await;
     assert_eq!(value(&client, "SELECT sum(d) FROM t2 WHERE aa = 1000").await, "450");
     run(&client, "ALTER TABLE t2 DROP COLUMN b").await;
-    assert_eq!(rows(&client, "SELECT indexname FROM pg_indexes WHERE tablename = 't2' ORDER BY 1").await, [["t2_pkey"], ["t_a_idx"]]);
+    assert_eq!(
+        rows(&client, "SELECT indexname FROM pg_indexes WHERE tablename = 't2' ORDER BY 1").await,
+        [["t2_pkey"], ["t_a_idx"]]
+    );
     assert_eq!(value(&client, "SELECT sum(d) FROM t2 WHERE aa = 1000").await, "450");
     for (statement, code) in [
         ("CREATE INDEX t_a_idx ON t2 (c)", "42P07"),
@@ -72,5 +82,9 @@ async fn indexes_answer_as_their_tables_do() {
     let client = server.connect().await;
     assert_eq!(value(&client, "SELECT count(*) FROM t2 WHERE aa = 1000").await, "50");
     run(&client, "DROP INDEX t_a_idx; DROP TABLE t2; DROP TABLE loose").await;
-    assert_eq!(value(&client, "SELECT count(*) FROM pg_class WHERE relkind = 'i' AND relname LIKE 't%'").await, "0");
+    assert_eq!(
+        value(&client, "SELECT count(*) FROM pg_class WHERE relkind = 'i' AND relname LIKE 't%'")
+            .await,
+        "0"
+    );
 }

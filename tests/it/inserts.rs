@@ -82,8 +82,13 @@ async fn the_bulk_insert_path_equals_the_general_path() {
     for of in TYPES {
         run(&client, &format!("CREATE TABLE t (v {of})")).await;
         for value in VALUES {
-            let (short, long) = (format!("({value}), (NULL)"), format!("({value}), (NULL){blanks}"));
-            assert_eq!(outcome(&client, &long).await, outcome(&client, &short).await, "{value} as {of}");
+            let (short, long) =
+                (format!("({value}), (NULL)"), format!("({value}), (NULL){blanks}"));
+            assert_eq!(
+                outcome(&client, &long).await,
+                outcome(&client, &short).await,
+                "{value} as {of}"
+            );
         }
         run(&client, "DROP TABLE t").await;
     }
@@ -96,7 +101,12 @@ async fn a_hundred_thousand_rows_in_one_statement() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR DEFAULT 'nobody', n BIGINT GENERATED ALWAYS AS IDENTITY, twice INT GENERATED ALWAYS AS (id * 2) STORED)").await;
-    let values = |width: usize| (0..100_000).map(|i| format!("({i}{})", ", 'x'".repeat(width - 1))).collect::<Vec<_>>().join(",");
+    let values = |width: usize| {
+        (0..100_000)
+            .map(|i| format!("({i}{})", ", 'x'".repeat(width - 1)))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
     run(&client, &format!("INSERT INTO t (id) VALUES {}", values(1))).await;
     let sums = "SELECT count(*), sum(id), sum(twice), count(DISTINCT n), min(name) FROM t";
     let expected = ["100000", "4999950000", "9999900000", "100000", "nobody"];
@@ -127,7 +137,11 @@ async fn idle_tables_accept_writes_after_the_view_that_joined_them_is_dropped() 
     let client = server.connect().await;
     run(&client, "SET statement_timeout = '60s'; CREATE TABLE a (x int); CREATE TABLE b (x int); CREATE TABLE c (x int)").await;
     for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "a", "c"]] {
-        run(&client, "CREATE MATERIALIZED VIEW v AS SELECT x FROM a JOIN b USING (x) JOIN c USING (x)").await;
+        run(
+            &client,
+            "CREATE MATERIALIZED VIEW v AS SELECT x FROM a JOIN b USING (x) JOIN c USING (x)",
+        )
+        .await;
         run(&client, "DROP MATERIALIZED VIEW v").await;
         for table in order {
             // Until its own domain is idle, and the others have been for a while.

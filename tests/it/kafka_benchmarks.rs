@@ -36,7 +36,8 @@ fn auction(n: u64) -> (Vec<u8>, Option<Vec<u8>>) {
 fn cpu(pid: u32) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the process runs");
     let fields: Vec<&str> = stat.rsplit(") ").next().expect("fields").split(' ').collect();
-    (fields[11].parse::<f64>().expect("a number") + fields[12].parse::<f64>().expect("a number")) / 100.0
+    (fields[11].parse::<f64>().expect("a number") + fields[12].parse::<f64>().expect("a number"))
+        / 100.0
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,8 +55,14 @@ async fn rates_from_kafka() {
         )
     };
     let sources = [
-        format!("CREATE SOURCE bid (auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, date_time TIMESTAMP) {}", from("bid")),
-        format!("CREATE SOURCE auction (id BIGINT, date_time TIMESTAMP, expires TIMESTAMP, category BIGINT) {}", from("auction")),
+        format!(
+            "CREATE SOURCE bid (auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, date_time TIMESTAMP) {}",
+            from("bid")
+        ),
+        format!(
+            "CREATE SOURCE auction (id BIGINT, date_time TIMESTAMP, expires TIMESTAMP, category BIGINT) {}",
+            from("auction")
+        ),
     ];
     let q4 = "SELECT category, avg(final) AS average FROM (SELECT max(b.price) AS final, a.category FROM auction a JOIN bid b ON a.id = b.auction \
               WHERE b.date_time BETWEEN a.date_time AND a.expires GROUP BY a.id, a.category) q GROUP BY category";
@@ -72,7 +79,10 @@ async fn rates_from_kafka() {
         }
         let (before, start) = (cpu(server.pid()), Instant::now());
         run(&client, &create).await;
-        while rows(&client, "SELECT coalesce(sum(position::bigint), 0) FROM eddy_catalog.sources").await != [[events.to_string()]] {
+        while rows(&client, "SELECT coalesce(sum(position::bigint), 0) FROM eddy_catalog.sources")
+            .await
+            != [[events.to_string()]]
+        {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         run(&client, "FLUSH").await;
@@ -130,6 +140,11 @@ async fn age_of_rows_from_kafka() {
     ages.drain(..ages.len() / 5);
     ages.sort_by(f64::total_cmp);
     let at = |part: f64| ages[(ages.len() as f64 * part) as usize] * 1e3;
-    println!("{rate} messages/s: visible after {:.0} ms (median), {:.0} ms (99 %), {} looks", at(0.5), at(0.99), ages.len());
+    println!(
+        "{rate} messages/s: visible after {:.0} ms (median), {:.0} ms (99 %), {} looks",
+        at(0.5),
+        at(0.99),
+        ages.len()
+    );
     assert_eq!(server.stop(), Some(0));
 }

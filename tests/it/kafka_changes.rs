@@ -36,10 +36,17 @@ fn change(avro: bool, id: i64, before: Option<&Row>, after: Option<&Row>) -> Mes
     };
     if !avro {
         let row = |row: Option<&Row>| {
-            row.map_or(serde_json::Value::Null, |(name, amount)| serde_json::json!({"id": id, "name": name, "amount": amount}))
+            row.map_or(
+                serde_json::Value::Null,
+                |(name, amount)| serde_json::json!({"id": id, "name": name, "amount": amount}),
+            )
         };
-        let value = serde_json::json!({"before": row(before), "after": row(after), "op": op, "ts_ms": 1});
-        return (serde_json::json!({"id": id}).to_string().into_bytes(), Some(value.to_string().into_bytes()));
+        let value =
+            serde_json::json!({"before": row(before), "after": row(after), "op": op, "ts_ms": 1});
+        return (
+            serde_json::json!({"id": id}).to_string().into_bytes(),
+            Some(value.to_string().into_bytes()),
+        );
     }
     let (mut key, mut value) = (vec![0, 0, 0, 0, 2], vec![0, 0, 0, 0, 1]);
     long(id, &mut key);
@@ -57,11 +64,19 @@ fn change(avro: bool, id: i64, before: Option<&Row>, after: Option<&Row>) -> Mes
 }
 
 /// Applies random changes to the model table, and returns them as messages.
-fn history(random: &mut SmallRng, table: &mut BTreeMap<i64, Row>, avro: bool, count: usize) -> Vec<Message> {
+fn history(
+    random: &mut SmallRng,
+    table: &mut BTreeMap<i64, Row>,
+    avro: bool,
+    count: usize,
+) -> Vec<Message> {
     let mut messages = Vec::new();
     for _ in 0..count {
         let id = random.random_range(0..300);
-        let new = (random.random_bool(0.8).then(|| format!("n{}", random.random_range(0..50))), random.random_range(-1000..1000));
+        let new = (
+            random.random_bool(0.8).then(|| format!("n{}", random.random_range(0..50))),
+            random.random_range(-1000..1000),
+        );
         match (table.remove(&id), random.random_range(0..5)) {
             (Some(old), 0) => {
                 let (key, value) = change(avro, id, Some(&old), None);
@@ -70,7 +85,11 @@ fn history(random: &mut SmallRng, table: &mut BTreeMap<i64, Row>, avro: bool, co
             // A key change is a delete and an insert.
             (Some(old), 1) if !table.contains_key(&(id + 1000)) => {
                 let (key, value) = change(avro, id, Some(&old), None);
-                messages.extend([(key.clone(), value), (key, None), change(avro, id + 1000, None, Some(&old))]);
+                messages.extend([
+                    (key.clone(), value),
+                    (key, None),
+                    change(avro, id + 1000, None, Some(&old)),
+                ]);
                 table.insert(id + 1000, old);
             }
             (old, _) => {
@@ -88,19 +107,38 @@ async fn a_changelog_topic_reproduces_its_table() {
     let envelope = format!(
         r#"{{"type":"record","name":"Envelope","namespace":"t","fields":[{{"name":"before","type":["null",{ROW}]}},{{"name":"after","type":["null","Value"]}},{{"name":"op","type":"string"}}]}}"#
     );
-    let registry = MockSchemaRegistry::start(vec![(1, "avro-value", envelope), (2, "avro-key", KEY.to_owned())]);
+    let registry = MockSchemaRegistry::start(vec![
+        (1, "avro-value", envelope),
+        (2, "avro-key", KEY.to_owned()),
+    ]);
     let dir = tempfile::tempdir().expect("a directory");
     let mut server = TestServer::start(dir.path());
     let mut client = server.connect().await;
     run(&client, "CREATE SECRET registry_password AS 'password'").await;
-    run(&client, &format!("CREATE CONNECTION kafka WITH (properties.bootstrap.server = '127.0.0.1:{}')", broker.port)).await;
+    run(
+        &client,
+        &format!(
+            "CREATE CONNECTION kafka WITH (properties.bootstrap.server = '127.0.0.1:{}')",
+            broker.port
+        ),
+    )
+    .await;
     broker.create_topic("json").await;
     broker.create_topic("avro").await;
-    let with = |topic: &str| format!("WITH (connector = 'kafka', connection = kafka, topic = '{topic}')");
-    let (state, message) = refused(&client, &format!("CREATE SOURCE s (id BIGINT) {} FORMAT DEBEZIUM ENCODE JSON", with("json"))).await;
+    let with =
+        |topic: &str| format!("WITH (connector = 'kafka', connection = kafka, topic = '{topic}')");
+    let (state, message) = refused(
+        &client,
+        &format!("CREATE SOURCE s (id BIGINT) {} FORMAT DEBEZIUM ENCODE JSON", with("json")),
+    )
+    .await;
     assert!(state == "42P16" && message.contains("PRIMARY KEY"), "{state} {message}");
     let columns = "(id BIGINT PRIMARY KEY, name VARCHAR, amount BIGINT)";
-    run(&client, &format!("CREATE TABLE json {columns} {} FORMAT DEBEZIUM ENCODE JSON", with("json"))).await;
+    run(
+        &client,
+        &format!("CREATE TABLE json {columns} {} FORMAT DEBEZIUM ENCODE JSON", with("json")),
+    )
+    .await;
     let avro = |password: &str| {
         format!(
             "CREATE TABLE avro (*, PRIMARY KEY (id)) {} FORMAT DEBEZIUM ENCODE AVRO \
@@ -130,16 +168,29 @@ async fn a_changelog_topic_reproduces_its_table() {
     for (name, table) in ["json", "avro"].iter().zip(&tables) {
         let wanted: Vec<Vec<String>> = table
             .iter()
-            .map(|(id, (name, amount))| vec![id.to_string(), name.clone().unwrap_or_else(|| "NULL".into()), amount.to_string()])
+            .map(|(id, (name, amount))| {
+                vec![
+                    id.to_string(),
+                    name.clone().unwrap_or_else(|| "NULL".into()),
+                    amount.to_string(),
+                ]
+            })
             .collect();
-        until(&client, &format!("SELECT id, coalesce(name, 'NULL'), amount FROM {name} ORDER BY id"), |r| r == wanted).await;
+        until(
+            &client,
+            &format!("SELECT id, coalesce(name, 'NULL'), amount FROM {name} ORDER BY id"),
+            |r| r == wanted,
+        )
+        .await;
     }
-    let sums =
-        "SELECT name, s FROM sums EXCEPT SELECT a.name, sum(a.amount + j.amount) FROM avro a JOIN json j ON a.id = j.id GROUP BY a.name";
+    let sums = "SELECT name, s FROM sums EXCEPT SELECT a.name, sum(a.amount + j.amount) FROM avro a JOIN json j ON a.id = j.id GROUP BY a.name";
     until(&client, sums, |r| r.is_empty()).await;
     assert_eq!(rows(&client, "SELECT count(*) FROM eddy_catalog.errors").await, [["0"]]);
     let shown = rows(&client, "SELECT definition FROM eddy_catalog.jobs WHERE name = 'avro'").await;
-    assert!(shown[0][0].contains("SECRET registry_password") && !shown[0][0].contains("'password'"), "{shown:?}");
+    assert!(
+        shown[0][0].contains("SECRET registry_password") && !shown[0][0].contains("'password'"),
+        "{shown:?}"
+    );
     let (state, message) = refused(&client, "DROP SECRET registry_password").await;
     assert!(state == "2BP01" && message.contains("registry_password"), "{state} {message}");
     assert_eq!(server.stop(), Some(0));

@@ -46,7 +46,14 @@ async fn a_topic_of_sums_is_right_whatever_is_restarted() {
     let mut server = TestServer::start(dir.path());
     let mut client = server.connect().await;
     run(&client, "CREATE TABLE customers (id BIGINT PRIMARY KEY, city BIGINT)").await;
-    run(&client, &format!("INSERT INTO customers SELECT i, i % {CITIES} FROM generate_series(0, {}) i", CUSTOMERS - 1)).await;
+    run(
+        &client,
+        &format!(
+            "INSERT INTO customers SELECT i, i % {CITIES} FROM generate_series(0, {}) i",
+            CUSTOMERS - 1
+        ),
+    )
+    .await;
     let port = broker.port;
     let source = format!(
         "CREATE SOURCE orders (id BIGINT, customer BIGINT, amount NUMERIC(12, 2)) \
@@ -72,7 +79,8 @@ async fn a_topic_of_sums_is_right_whatever_is_restarted() {
         client = server.connect().await;
     }
     let wanted = expected(count);
-    let lag = "SELECT sum(lag), sum(position::bigint) FROM eddy_catalog.sources WHERE name = 'orders'";
+    let lag =
+        "SELECT sum(lag), sum(position::bigint) FROM eddy_catalog.sources WHERE name = 'orders'";
     let patience = Duration::from_secs(60 + count / 20_000);
     loop {
         let at = crate::harness::rows(&client, lag).await;
@@ -90,16 +98,20 @@ async fn a_topic_of_sums_is_right_whatever_is_restarted() {
     let told = broker.read("sums");
     for message in &told {
         let key: Value = serde_json::from_str(message.key.as_ref().expect("a key")).expect("JSON");
-        let value: Value = serde_json::from_str(message.value.as_ref().expect("a value")).expect("JSON");
-        let total = value["total"].as_str().expect("a total").replace('.', "").parse().expect("a number");
+        let value: Value =
+            serde_json::from_str(message.value.as_ref().expect("a value")).expect("JSON");
+        let total =
+            value["total"].as_str().expect("a total").replace('.', "").parse().expect("a number");
         let number = |name: &str| value[name].as_u64().expect("a number");
         // Committed counts strictly increase: none is repeated or rolled back.
-        let old = sums.insert(key["city"].as_u64().expect("a city"), (number("n"), total, number("newest")));
+        let old = sums
+            .insert(key["city"].as_u64().expect("a city"), (number("n"), total, number("newest")));
         assert!(old.is_none_or(|old| old.0 < number("n")), "{old:?} before {value}");
     }
     assert!(sums == wanted, "the topic has other sums");
     if let Ok(postgres) = std::env::var("EDDYLINE_POSTGRES") {
-        let (client, connection) = tokio_postgres::connect(&postgres, tokio_postgres::NoTls).await.expect("a PostgreSQL");
+        let (client, connection) =
+            tokio_postgres::connect(&postgres, tokio_postgres::NoTls).await.expect("a PostgreSQL");
         tokio::spawn(connection);
         let query = format!(
             "SELECT c.id % {CITIES}, count(*), (sum(amount) * 100)::bigint, max(o.id) FROM (SELECT i AS id, i * 7919 % {CUSTOMERS} AS customer, \
@@ -109,8 +121,10 @@ async fn a_topic_of_sums_is_right_whatever_is_restarted() {
         );
         let answer = client.query(&query, &[]).await.expect("an answer");
         let number = |row: &tokio_postgres::Row, i: usize| row.get::<_, i64>(i) as u64;
-        let answer: BTreeMap<u64, (u64, u64, u64)> =
-            answer.iter().map(|r| (number(r, 0), (number(r, 1), number(r, 2), number(r, 3)))).collect();
+        let answer: BTreeMap<u64, (u64, u64, u64)> = answer
+            .iter()
+            .map(|r| (number(r, 0), (number(r, 1), number(r, 2), number(r, 3))))
+            .collect();
         assert!(answer == sums, "PostgreSQL has other sums");
         println!("as PostgreSQL has it");
     }

@@ -22,7 +22,11 @@ fn table(told: &[ConsumedMessage]) -> BTreeMap<String, Value> {
     let (mut table, mut places) = (BTreeMap::new(), BTreeMap::new());
     for message in told {
         let key = message.key.clone().expect("a key");
-        assert_eq!(*places.entry(key.clone()).or_insert(message.partition), message.partition, "{key}");
+        assert_eq!(
+            *places.entry(key.clone()).or_insert(message.partition),
+            message.partition,
+            "{key}"
+        );
         match value(&message.value) {
             Some(value) => table.insert(key, value),
             None => table.remove(&key),
@@ -48,20 +52,43 @@ async fn consumers_get_every_change_once() {
     assert!(state == "22023" && message.contains("new rows only"), "{state} {message}");
     let (state, message) = refused(&client, &sink("nowhere", "FROM log", 1, "")).await;
     assert!(state == "08001" && message.contains("refused"), "{state} {message}");
-    let (state, message) =
-        refused(&client, &sink("missing", "FROM log", broker.port, "").replace("topic.create = 'true'", "exactly_once = 'true'")).await;
+    let (state, message) = refused(
+        &client,
+        &sink("missing", "FROM log", broker.port, "")
+            .replace("topic.create = 'true'", "exactly_once = 'true'"),
+    )
+    .await;
     assert!(state == "42704" && message.contains("missing"), "{state} {message}");
 
     run(&client, &sink("events", "FROM log", broker.port, "")).await;
-    run(&client, &sink("parts", "AS SELECT part, sum(amount) AS total FROM t GROUP BY part", broker.port, "FORMAT UPSERT ENCODE JSON"))
-        .await;
+    run(
+        &client,
+        &sink(
+            "parts",
+            "AS SELECT part, sum(amount) AS total FROM t GROUP BY part",
+            broker.port,
+            "FORMAT UPSERT ENCODE JSON",
+        ),
+    )
+    .await;
     run(&client, &sink("changes", "FROM t", broker.port, "FORMAT DEBEZIUM ENCODE JSON")).await;
     // Several rows share the sink's key.
-    let first = sink("firsts", "FROM t", broker.port, "FORMAT UPSERT ENCODE JSON").replace("topic =", "primary_key = 'part', topic =");
+    let first = sink("firsts", "FROM t", broker.port, "FORMAT UPSERT ENCODE JSON")
+        .replace("topic =", "primary_key = 'part', topic =");
     run(&client, &first).await;
     for round in 1..=4 {
-        run(&client, &format!("INSERT INTO log SELECT i FROM generate_series({round}001, {round}999) i")).await;
-        run(&client, &format!("UPDATE t SET amount = amount + 1, part = (part + {round}) % 12 WHERE id % 3 = 0")).await;
+        run(
+            &client,
+            &format!("INSERT INTO log SELECT i FROM generate_series({round}001, {round}999) i"),
+        )
+        .await;
+        run(
+            &client,
+            &format!(
+                "UPDATE t SET amount = amount + 1, part = (part + {round}) % 12 WHERE id % 3 = 0"
+            ),
+        )
+        .await;
         run(&client, &format!("DELETE FROM t WHERE id % 50 = {round}")).await;
         if round < 4 {
             server.kill_hard();
@@ -73,7 +100,12 @@ async fn consumers_get_every_change_once() {
     // A stalled broker blocks no writer.
     broker.hold(true);
     run(&client, "INSERT INTO log VALUES (5000)").await;
-    until(&client, "SELECT count(*) FROM eddy_catalog.sinks WHERE name = 'events' AND backlog > 0", |r| r == [["1"]]).await;
+    until(
+        &client,
+        "SELECT count(*) FROM eddy_catalog.sinks WHERE name = 'events' AND backlog > 0",
+        |r| r == [["1"]],
+    )
+    .await;
     run(&client, "INSERT INTO log VALUES (5001)").await;
     assert_eq!(rows(&client, "SELECT count(*) FROM log").await, [["4998"]]);
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -81,10 +113,16 @@ async fn consumers_get_every_change_once() {
     run(&client, "INSERT INTO log VALUES (5002)").await;
     until(&client, "SELECT sum(backlog) FROM eddy_catalog.sinks", |r| r == [["0"]]).await;
 
-    let mut events: Vec<i64> =
-        broker.read("events").iter().map(|m| value(&m.value).expect("a value")["id"].as_i64().expect("an id")).collect();
+    let mut events: Vec<i64> = broker
+        .read("events")
+        .iter()
+        .map(|m| value(&m.value).expect("a value")["id"].as_i64().expect("an id"))
+        .collect();
     events.sort_unstable();
-    let wanted: Vec<i64> = (1..=1000).chain((1..=4).flat_map(|r| r * 1000 + 1..=r * 1000 + 999)).chain(5000..=5002).collect();
+    let wanted: Vec<i64> = (1..=1000)
+        .chain((1..=4).flat_map(|r| r * 1000 + 1..=r * 1000 + 999))
+        .chain(5000..=5002)
+        .collect();
     assert_eq!(events.len(), wanted.len());
     assert!(events == wanted);
 
@@ -111,8 +149,15 @@ async fn consumers_get_every_change_once() {
     assert!(copy == stored);
 
     let sums = rows(&client, "SELECT part, sum(amount) FROM t GROUP BY part").await;
-    let sums: BTreeMap<String, Value> =
-        sums.iter().map(|r| (format!("{{\"part\":{}}}", r[0]), json!({"part": r[0].parse::<i32>().unwrap(), "total": r[1]}))).collect();
+    let sums: BTreeMap<String, Value> = sums
+        .iter()
+        .map(|r| {
+            (
+                format!("{{\"part\":{}}}", r[0]),
+                json!({"part": r[0].parse::<i32>().unwrap(), "total": r[1]}),
+            )
+        })
+        .collect();
     assert_eq!(table(&broker.read("parts")), sums);
 
     let firsts = table(&broker.read("firsts"));

@@ -30,14 +30,18 @@ async fn every_message_counts_once() {
         )
     };
     let (state, message) = refused(&client, &source("nothing", broker.port)).await;
-    assert!(state == "42704" && message.contains("topic \"nothing\" cannot be read"), "{state} {message}");
+    assert!(
+        state == "42704" && message.contains("topic \"nothing\" cannot be read"),
+        "{state} {message}"
+    );
     let (state, message) = refused(&client, &source("orders", 1)).await;
     assert!(state == "08001" && message.contains("Connection refused"), "{state} {message}");
 
     run(&client, &source("orders", broker.port)).await;
-    let parts = source("orders", broker.port)
-        .replace("SOURCE orders", "TABLE parts")
-        .replace(" WITH", " INCLUDE KEY AS k INCLUDE offset INCLUDE PARTITION AS p INCLUDE TIMESTAMP AS at WITH");
+    let parts = source("orders", broker.port).replace("SOURCE orders", "TABLE parts").replace(
+        " WITH",
+        " INCLUDE KEY AS k INCLUDE offset INCLUDE PARTITION AS p INCLUDE TIMESTAMP AS at WITH",
+    );
     run(&client, &parts).await;
     run(&client, "CREATE MATERIALIZED VIEW totals AS SELECT count(*) AS n, count(DISTINCT id) AS ids, sum(amount) AS total FROM orders")
         .await;
@@ -48,11 +52,19 @@ async fn every_message_counts_once() {
         client = server.connect().await;
     }
     // Partitions that come later are read from their beginning.
-    broker.admin().create_partitions([&NewPartitions::new("orders", 5)], &AdminOptions::new()).await.expect("answered");
+    broker
+        .admin()
+        .create_partitions([&NewPartitions::new("orders", 5)], &AdminOptions::new())
+        .await
+        .expect("answered");
     broker.produce("orders", (80_000..100_000).map(order));
     let good: Vec<u64> = (0..100_000).filter(|id| !matches!(id % 10_000, 77 | 78)).collect();
     let cents: u64 = good.iter().map(|id| id % 100 * 100 + 25).sum();
-    let wanted = vec![good.len().to_string(), good.len().to_string(), format!("{}.{:02}", cents / 100, cents % 100)];
+    let wanted = vec![
+        good.len().to_string(),
+        good.len().to_string(),
+        format!("{}.{:02}", cents / 100, cents % 100),
+    ];
     until(&client, "SELECT * FROM totals", |r| r == [wanted.clone()]).await;
     let errors = "SELECT count(DISTINCT source_position) FROM eddy_catalog.errors WHERE kind = 'decode' AND message LIKE '%or so%'";
     until(&client, errors, |r| r == [["10"]]).await;
@@ -74,7 +86,10 @@ async fn every_message_counts_once() {
 
     // End offsets are fetched periodically and reported with the rows.
     let deadline = Instant::now() + TIMEOUT;
-    while !crate::harness::http::request(&server, "GET", "/metrics", None).1.contains("eddyline_source_lag_messages{job=") {
+    while !crate::harness::http::request(&server, "GET", "/metrics", None)
+        .1
+        .contains("eddyline_source_lag_messages{job=")
+    {
         assert!(Instant::now() < deadline, "there is no lag in the metrics");
         broker.produce("orders", (300_000..300_001).map(order));
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -87,10 +102,16 @@ fn produce_with_headers(broker: &KafkaBroker, topic: &str, count: i32) {
     let producer: BaseProducer = broker.config().create().expect("a producer");
     for n in 0..count {
         let trace = format!("t{n}");
-        let headers =
-            OwnedHeaders::new().insert(Header { key: "other", value: Some("x") }).insert(Header { key: "Trace", value: Some(&trace) });
-        let payload = if n == 7 { "{\"id\": 7, \"temp\": \"hot\"}".to_owned() } else { format!("{{\"id\": {n}, \"temp\": \"{n}.5\"}}") };
-        let record = BaseRecord::<str, str>::to(topic).partition(0).payload(&payload).headers(headers);
+        let headers = OwnedHeaders::new()
+            .insert(Header { key: "other", value: Some("x") })
+            .insert(Header { key: "Trace", value: Some(&trace) });
+        let payload = if n == 7 {
+            "{\"id\": 7, \"temp\": \"hot\"}".to_owned()
+        } else {
+            format!("{{\"id\": {n}, \"temp\": \"{n}.5\"}}")
+        };
+        let record =
+            BaseRecord::<str, str>::to(topic).partition(0).payload(&payload).headers(headers);
         assert!(producer.send(record).is_ok(), "the queue has room");
     }
     producer.flush(Duration::from_secs(30)).expect("all messages are taken");
@@ -112,23 +133,35 @@ async fn sources_are_throttled_repaired_and_stopped() {
         )
     };
     run(&client, &table("held", ", source_rate_limit = 0")).await;
-    run(&client, &table("late", ", scan.startup.mode = 'offsets', scan.startup.offsets = '0:15'")).await;
-    until(&client, "SELECT count(*), min(id), min(trace) FROM late", |r| r == [["5", "15", "t15"]]).await;
+    run(&client, &table("late", ", scan.startup.mode = 'offsets', scan.startup.offsets = '0:15'"))
+        .await;
+    until(&client, "SELECT count(*), min(id), min(trace) FROM late", |r| r == [["5", "15", "t15"]])
+        .await;
     assert_eq!(rows(&client, "SELECT count(*) FROM held").await, [["0"]]);
     run(&client, "ALTER TABLE held SET source_rate_limit TO DEFAULT").await;
     until(&client, "SELECT count(*), max(trace) FROM held", |r| r == [["19", "t9"]]).await;
     let (state, message) = refused(&client, "ALTER TABLE held SET (topic = 'other')").await;
     assert!(state == "0A000" && message.contains("\"topic\""), "{state} {message}");
-    let (state, message) = refused(&client, "ALTER TABLE held SET (properties.bootstrap.server = '127.0.0.1:1')").await;
+    let (state, message) =
+        refused(&client, "ALTER TABLE held SET (properties.bootstrap.server = '127.0.0.1:1')")
+            .await;
     assert!(state == "08001", "{state} {message}");
 
     // Rejected messages can be replayed into a table that accepts them.
-    until(&client, "SELECT count(*) FROM eddy_catalog.errors WHERE message LIKE '%hot%'", |r| r == [["1"]]).await;
+    until(&client, "SELECT count(*) FROM eddy_catalog.errors WHERE message LIKE '%hot%'", |r| {
+        r == [["1"]]
+    })
+    .await;
     run(&client, "REPLAY ERRORS OF held").await;
     assert_eq!(rows(&client, "SELECT count(*) FROM held").await, [["19"]]);
-    run(&client, "CREATE TABLE repaired (id BIGINT, temp VARCHAR, at TIMESTAMPTZ DEFAULT now())").await;
+    run(&client, "CREATE TABLE repaired (id BIGINT, temp VARCHAR, at TIMESTAMPTZ DEFAULT now())")
+        .await;
     run(&client, "REPLAY ERRORS OF held INTO repaired WHERE message LIKE '%nothing%'").await;
-    run(&client, "REPLAY ERRORS OF held INTO repaired WHERE message LIKE '%hot%' AND kind = 'decode'").await;
+    run(
+        &client,
+        "REPLAY ERRORS OF held INTO repaired WHERE message LIKE '%hot%' AND kind = 'decode'",
+    )
+    .await;
     assert_eq!(rows(&client, "SELECT id, temp FROM repaired").await, [["7", "hot"]]);
 
     // A source that must not skip messages stops and reports why.

@@ -3,7 +3,10 @@
 //! One test program with modules, since each program that links the planner costs seconds of linking.
 
 #![recursion_limit = "256"]
-#![allow(clippy::disallowed_methods, reason = "these tests stand outside the process and keep their own time")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "these tests stand outside the process and keep their own time"
+)]
 
 mod alter;
 mod browser;

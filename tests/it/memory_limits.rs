@@ -11,7 +11,9 @@ const TABLE: &str = "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t S
 
 fn assert_peak_within_limit(pid: u32, after: &str) {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the server runs");
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<u64>().ok());
+    let peak = status.lines().find_map(|line| {
+        line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<u64>().ok()
+    });
     let peak_mib = peak.expect("a peak") / 1024;
     assert!(peak_mib <= LIMIT_MIB, "{peak_mib} MiB after {after}");
 }
@@ -26,7 +28,11 @@ struct LimitedServer {
 impl LimitedServer {
     async fn start() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let server = TestServer::start_with(dir.path(), &["--memory-limit", &format!("{LIMIT_MIB}MiB"), "--parallelism", "2"], &[]);
+        let server = TestServer::start_with(
+            dir.path(),
+            &["--memory-limit", &format!("{LIMIT_MIB}MiB"), "--parallelism", "2"],
+            &[],
+        );
         let client = server.connect().await;
         run(&client, TABLE).await;
         LimitedServer { server, client, _dir: dir }
@@ -53,7 +59,10 @@ impl LimitedServer {
 async fn views_stream_what_they_do_not_keep() {
     let limited = LimitedServer::start().await;
     for (query, expected) in [
-        ("SELECT count(*) FROM t, generate_series(1::bigint, n) g WHERE id <= 400 AND g > id", "79919800"),
+        (
+            "SELECT count(*) FROM t, generate_series(1::bigint, n) g WHERE id <= 400 AND g > id",
+            "79919800",
+        ),
         ("SELECT sum(octet_length(repeat('x', n))) FROM t", "800000000"),
         (
             "SELECT sum(octet_length(substr(x, id))) FROM t JOIN (SELECT n, repeat('x', n) AS x FROM t WHERE id = 1) s USING (n)",
@@ -65,7 +74,12 @@ async fn views_stream_what_they_do_not_keep() {
             "792002000",
         ),
     ] {
-        limited.gives(&format!("CREATE MATERIALIZED VIEW v (answer) AS {query}; SELECT * FROM v"), expected).await;
+        limited
+            .gives(
+                &format!("CREATE MATERIALIZED VIEW v (answer) AS {query}; SELECT * FROM v"),
+                expected,
+            )
+            .await;
         run(&limited.client, "DROP MATERIALIZED VIEW v").await;
     }
 }
@@ -73,9 +87,15 @@ async fn views_stream_what_they_do_not_keep() {
 #[tokio::test]
 #[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn a_view_that_cannot_hold_its_rows_fails_alone() {
-    for query in ["SELECT id, generate_series(1, n) FROM t", "SELECT id, repeat('x', n) FROM t", "SELECT id, repeat('x', n * 5000) FROM t"]
-    {
-        LimitedServer::start().await.refuses(&format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
+    for query in [
+        "SELECT id, generate_series(1, n) FROM t",
+        "SELECT id, repeat('x', n) FROM t",
+        "SELECT id, repeat('x', n * 5000) FROM t",
+    ] {
+        LimitedServer::start()
+            .await
+            .refuses(&format!("CREATE MATERIALIZED VIEW v AS {query}"))
+            .await;
     }
     let limited = LimitedServer::start().await;
     // A view that exists is quarantined, and its table takes writes.
@@ -104,11 +124,21 @@ async fn windows_that_repeat_large_values_are_refused() {
 #[tokio::test]
 #[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn a_join_that_multiplies_a_wide_row_is_refused() {
-    for join in ["JOIN b USING (n)", "CROSS JOIN b", "ASOF JOIN b ON t.n >= b.n", "JOIN b FOR SYSTEM_TIME AS OF PROCTIME() ON t.n = b.n"] {
+    for join in [
+        "JOIN b USING (n)",
+        "CROSS JOIN b",
+        "ASOF JOIN b ON t.n >= b.n",
+        "JOIN b FOR SYSTEM_TIME AS OF PROCTIME() ON t.n = b.n",
+    ] {
         let limited = LimitedServer::start().await;
         run(&limited.client, "CREATE TABLE b (n INT PRIMARY KEY, s TEXT); INSERT INTO b VALUES (200000, repeat('x', 500000))").await;
         assert_eq!(
-            refused(&limited.client, &format!("CREATE MATERIALIZED VIEW v AS SELECT id, s FROM t {join}")).await.0,
+            refused(
+                &limited.client,
+                &format!("CREATE MATERIALIZED VIEW v AS SELECT id, s FROM t {join}")
+            )
+            .await
+            .0,
             "53200",
             "{join}"
         );
@@ -140,7 +170,10 @@ async fn split_chunks_keep_their_rows_and_errors() {
     run(&limited.client, &format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
     limited.gives("SELECT count FROM v WHERE k IS NULL", "3960").await;
     run(&limited.client, "DELETE FROM t WHERE id % 100 = 0 OR id % 7 = 0").await;
-    assert_eq!(rows(&limited.client, "SELECT * FROM v ORDER BY k").await, rows(&limited.client, &format!("{query} ORDER BY k")).await);
+    assert_eq!(
+        rows(&limited.client, "SELECT * FROM v ORDER BY k").await,
+        rows(&limited.client, &format!("{query} ORDER BY k")).await
+    );
     // Beyond the fixed limit of an array, a series is an error of its row.
     limited
         .gives("CREATE MATERIALIZED VIEW w AS SELECT generate_series(1, n * 9000::bigint) FROM t WHERE id = 1; SELECT count(*) FROM w", "0")
@@ -196,8 +229,15 @@ async fn large_results_stream() {
         ("SELECT array_fill(1, ARRAY[16000])::vector FROM generate_series(1, 10000)", 10_000),
         ("SELECT repeat('x', id * 80) FROM t", 4_000),
     ] {
-        let result = limited.client.query_raw(sql, [0i32; 0]).await.unwrap_or_else(|error| panic!("{sql}: {}", error_text(&error)));
-        assert_eq!(result.try_fold(0, |seen, _| async move { Ok(seen + 1) }).await.expect(sql), count);
+        let result = limited
+            .client
+            .query_raw(sql, [0i32; 0])
+            .await
+            .unwrap_or_else(|error| panic!("{sql}: {}", error_text(&error)));
+        assert_eq!(
+            result.try_fold(0, |seen, _| async move { Ok(seen + 1) }).await.expect(sql),
+            count
+        );
         limited.assert_within_limit(sql);
     }
 }
@@ -225,8 +265,15 @@ async fn compute_nodes_stay_within_the_limit() {
     for statement in TABLE.split(';') {
         run_with_retries(&client, statement).await;
     }
-    until(&client, "SELECT count(DISTINCT node) FROM eddy_catalog.shards", |found| found == [["2"]]).await;
-    run_with_retries(&client, "CREATE MATERIALIZED VIEW total AS SELECT sum(octet_length(repeat('x', n))) FROM t").await;
+    until(&client, "SELECT count(DISTINCT node) FROM eddy_catalog.shards", |found| {
+        found == [["2"]]
+    })
+    .await;
+    run_with_retries(
+        &client,
+        "CREATE MATERIALIZED VIEW total AS SELECT sum(octet_length(repeat('x', n))) FROM t",
+    )
+    .await;
     until(&client, "SELECT * FROM total", |found| found == [["800000000"]]).await;
     let kept = "CREATE MATERIALIZED VIEW kept AS SELECT id, repeat('x', n) FROM t";
     let (code, message) = refused(&client, kept).await;

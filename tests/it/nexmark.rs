@@ -18,7 +18,11 @@ const TABLES: [(&str, u64, &str); 3] = [
         6_000,
         "id BIGINT, item_name VARCHAR, description VARCHAR, initial_bid BIGINT, reserve BIGINT, date_time TIMESTAMP, expires TIMESTAMP, seller BIGINT, category BIGINT, extra VARCHAR",
     ),
-    ("bid", 92_000, "auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, url VARCHAR, date_time TIMESTAMP, extra VARCHAR"),
+    (
+        "bid",
+        92_000,
+        "auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, url VARCHAR, date_time TIMESTAMP, extra VARCHAR",
+    ),
 ];
 
 const QUERIES: &[(&str, &str)] = &[
@@ -47,7 +51,8 @@ const QUERIES: &[(&str, &str)] = &[
 fn checksum(rows: &[Vec<String>]) -> (usize, String) {
     let mut sum: u128 = 0;
     for row in rows {
-        let cells: Vec<&str> = row.iter().map(|c| if c == "NULL" { "" } else { c.as_str() }).collect();
+        let cells: Vec<&str> =
+            row.iter().map(|c| if c == "NULL" { "" } else { c.as_str() }).collect();
         let digest = Md5::digest(cells.join("|").as_bytes());
         let hex: String = digest.iter().map(|b| format!("{b:02x}")).collect();
         sum += u128::from_str_radix(&hex[..15], 16).expect("hex digits");
@@ -72,8 +77,16 @@ fn oracle() -> Value {
 /// `kind`: SOURCE or TABLE.
 async fn create_inputs(client: &Client, kind: &str) {
     for (table, _, columns) in TABLES {
-        let options = format!("connector = 'nexmark', nexmark.table.type = '{table}', nexmark.event.num = '{EVENTS}'");
-        run(client, &format!("CREATE {kind} {table} ({columns}) WITH ({options}) FORMAT PLAIN ENCODE NATIVE")).await;
+        let options = format!(
+            "connector = 'nexmark', nexmark.table.type = '{table}', nexmark.event.num = '{EVENTS}'"
+        );
+        run(
+            client,
+            &format!(
+                "CREATE {kind} {table} ({columns}) WITH ({options}) FORMAT PLAIN ENCODE NATIVE"
+            ),
+        )
+        .await;
     }
     run(client, "CREATE TABLE side_input (key BIGINT, value VARCHAR)").await;
     run(client, "INSERT INTO side_input SELECT k, 'v' || k FROM generate_series(0, 9999) k").await;
@@ -82,14 +95,18 @@ async fn create_inputs(client: &Client, kind: &str) {
 /// Waits until a view holds what the oracle says.
 async fn agrees(client: &Client, name: &str, oracle: &Value) {
     let wanted = &oracle["queries"][name];
-    let select = format!("SELECT {} FROM {name}", expressions(wanted["columns"].as_str().expect("columns")));
+    let select =
+        format!("SELECT {} FROM {name}", expressions(wanted["columns"].as_str().expect("columns")));
     let deadline = std::time::Instant::now() + crate::harness::TIMEOUT;
     loop {
         let (count, sum) = checksum(&rows(client, &select).await);
         if count as u64 == wanted["rows"] && sum == wanted["sum"] {
             return;
         }
-        assert!(std::time::Instant::now() < deadline, "{name}: {count} rows with checksum {sum}, the oracle says {wanted}");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "{name}: {count} rows with checksum {sum}, the oracle says {wanted}"
+        );
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     }
 }
@@ -109,8 +126,13 @@ pub async fn all_queries(client: &Client) {
     create_inputs(client, "SOURCE").await;
     // One counting view per table tells when all events have arrived.
     for (table, count, _) in TABLES {
-        run(client, &format!("CREATE MATERIALIZED VIEW {table}_count AS SELECT count(*) AS n FROM {table}")).await;
-        until(client, &format!("SELECT n FROM {table}_count"), |r| r == [[count.to_string()]]).await;
+        run(
+            client,
+            &format!("CREATE MATERIALIZED VIEW {table}_count AS SELECT count(*) AS n FROM {table}"),
+        )
+        .await;
+        until(client, &format!("SELECT n FROM {table}_count"), |r| r == [[count.to_string()]])
+            .await;
     }
     for (name, query) in QUERIES {
         run(client, &format!("CREATE MATERIALIZED VIEW {name} AS {query}")).await;
@@ -122,8 +144,9 @@ pub async fn all_queries(client: &Client) {
 /// Sources with watermarks, whose end closes the last windows.
 async fn create_timed_inputs(client: &Client, events: u64) {
     for (table, _, columns) in TABLES {
-        let options =
-            format!("connector = 'nexmark', nexmark.table.type = '{table}', nexmark.event.num = '{events}', nexmark.split.num = '3'");
+        let options = format!(
+            "connector = 'nexmark', nexmark.table.type = '{table}', nexmark.event.num = '{events}', nexmark.split.num = '3'"
+        );
         let watermark = "WATERMARK FOR date_time AS date_time - INTERVAL '1 second'";
         run(client, &format!("CREATE SOURCE {table} ({columns}, {watermark}) WITH ({options}) FORMAT PLAIN ENCODE NATIVE")).await;
     }
@@ -137,7 +160,8 @@ async fn closing_windows_have_the_oracles_checksums() {
     let client = server.connect().await;
     create_timed_inputs(&client, EVENTS).await;
     for (name, query) in QUERIES.iter().filter(|(name, _)| ["q5", "q7", "q8"].contains(name)) {
-        run(&client, &format!("CREATE MATERIALIZED VIEW {name} AS {query} EMIT ON WINDOW CLOSE")).await;
+        run(&client, &format!("CREATE MATERIALIZED VIEW {name} AS {query} EMIT ON WINDOW CLOSE"))
+            .await;
         agrees(&client, name, &oracle()).await;
     }
     assert_eq!(server.stop(), Some(0));
@@ -159,10 +183,17 @@ async fn closing_sessions_equal_a_batch_query() {
     run(&client, "CREATE MATERIALIZED VIEW bids AS SELECT bidder, date_time FROM bid").await;
     until(&client, "SELECT count(*) FROM bids", |r| r == [[(5 * TABLES[2].1).to_string()]]).await;
     let query = include_str!("../../benches/nexmark/q11.sql");
-    for (name, query) in [("q11", query.to_owned()), ("short", query.replace("10 seconds", "0.2 seconds"))] {
-        let batch = if name == "short" { SESSIONS.replace("10 seconds", "0.2 seconds") } else { SESSIONS.to_owned() };
+    for (name, query) in
+        [("q11", query.to_owned()), ("short", query.replace("10 seconds", "0.2 seconds"))]
+    {
+        let batch = if name == "short" {
+            SESSIONS.replace("10 seconds", "0.2 seconds")
+        } else {
+            SESSIONS.to_owned()
+        };
         let expected = checksum(&rows(&client, &batch).await);
-        run(&client, &format!("CREATE MATERIALIZED VIEW {name} AS {query} EMIT ON WINDOW CLOSE")).await;
+        run(&client, &format!("CREATE MATERIALIZED VIEW {name} AS {query} EMIT ON WINDOW CLOSE"))
+            .await;
         until(&client, &format!("SELECT * FROM {name}"), |found| checksum(found) == expected).await;
     }
     assert_eq!(server.stop(), Some(0));

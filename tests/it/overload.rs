@@ -80,12 +80,20 @@ async fn greed(kind: LoadKind, number: usize, pg: String, http: String) -> std::
     match kind {
         LoadKind::SilentInTransaction => {
             let mut stream = open(&pg).await?;
-            stream.write_all(&query(&format!("BEGIN; UPDATE other SET v = v + 1 WHERE id = {number}"))).await?;
+            stream
+                .write_all(&query(&format!(
+                    "BEGIN; UPDATE other SET v = v + 1 WHERE id = {number}"
+                )))
+                .await?;
             std::future::pending().await
         }
         LoadKind::NeverReads => {
             let mut stream = open(&pg).await?;
-            stream.write_all(&query("SELECT x, repeat('x', 1000) FROM generate_series(1, 100000000) x")).await?;
+            stream
+                .write_all(&query(
+                    "SELECT x, repeat('x', 1000) FROM generate_series(1, 100000000) x",
+                ))
+                .await?;
             std::future::pending().await
         }
         LoadKind::ByteASecond => {
@@ -130,7 +138,9 @@ async fn greed(kind: LoadKind, number: usize, pg: String, http: String) -> std::
             let list: String = (0..14_000).map(|i| format!(",{}", i * 7 + number)).collect();
             for n in 0..10_000 {
                 let body = format!("s{n}\0SELECT id FROM other WHERE id IN ({n}{list})\0\0\0");
-                write.write_all(&[message(b'P', body.as_bytes()), message(b'S', b"")].concat()).await?;
+                write
+                    .write_all(&[message(b'P', body.as_bytes()), message(b'S', b"")].concat())
+                    .await?;
             }
             let _ = reading.await;
             Ok(())
@@ -154,18 +164,27 @@ async fn greed(kind: LoadKind, number: usize, pg: String, http: String) -> std::
 fn give_way() {
     let thread = std::fs::read_link("/proc/thread-self").expect("the thread's number");
     let number = thread.file_name().expect("the thread's number").to_owned();
-    let done = std::process::Command::new("renice").args(["-n", "19", "-p"]).arg(number).output().expect("renice runs");
+    let done = std::process::Command::new("renice")
+        .args(["-n", "19", "-p"])
+        .arg(number)
+        .output()
+        .expect("renice runs");
     assert!(done.status.success(), "{done:?}");
 }
 
 fn resident_mib(server: &TestServer) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("a running process");
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid()))
+        .expect("a running process");
     let line = status.lines().find(|l| l.starts_with("VmRSS:")).expect("its memory");
     line.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok()).expect("a number") / 1024
 }
 
 /// The 99th percentile latency of inserts and of reads of their results, and the peak memory.
-async fn sibling(server: &TestServer, client: &Client, time: Duration) -> (Duration, Duration, u64) {
+async fn sibling(
+    server: &TestServer,
+    client: &Client,
+    time: Duration,
+) -> (Duration, Duration, u64) {
     let (start, mut inserts, mut reads, mut memory) = (Instant::now(), Vec::new(), Vec::new(), 0);
     while start.elapsed() < time {
         let before = Instant::now();
@@ -193,17 +212,24 @@ async fn heavy_clients_do_not_starve_others() {
     let server = TestServer::start_with(dir.path(), &["--memory-limit", &limit], &[]);
     let client = server.connect().await;
     run(&client, "CREATE TABLE mine (g INT)").await;
-    run(&client, "CREATE MATERIALIZED VIEW counts AS SELECT g, count(*) AS n FROM mine GROUP BY g").await;
+    run(&client, "CREATE MATERIALIZED VIEW counts AS SELECT g, count(*) AS n FROM mine GROUP BY g")
+        .await;
     run(&client, "CREATE TABLE other (id INT PRIMARY KEY, v INT)").await;
     run(&client, "INSERT INTO other SELECT x, 0 FROM generate_series(0, 9) x").await;
     let time = Duration::from_secs(if nightly() { 20 } else { 3 });
     let quiet = sibling(&server, &client, time).await;
     println!("alone: inserts {:?}, reads {:?}, {} MiB", quiet.0, quiet.1, quiet.2);
     // The load runs apart from the measuring client, on spare CPU time: real clients have their own machines.
-    let others = tokio::runtime::Builder::new_multi_thread().worker_threads(1).on_thread_start(give_way).enable_all().build();
+    let others = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .on_thread_start(give_way)
+        .enable_all()
+        .build();
     let others = others.expect("a runtime");
     for kind in ALL {
-        let greedy: Vec<_> = (0..CLIENTS).map(|number| others.spawn(greed(kind, number, server.pg.clone(), server.http.clone()))).collect();
+        let greedy: Vec<_> = (0..CLIENTS)
+            .map(|number| others.spawn(greed(kind, number, server.pg.clone(), server.http.clone())))
+            .collect();
         let beside = sibling(&server, &client, time).await;
         greedy.iter().for_each(JoinHandle::abort);
         let after = Instant::now();

@@ -49,7 +49,11 @@ async fn pages_have_every_row_once() {
         let query = format!("SELECT * FROM {table} ORDER BY {sql}");
         let wanted = rows(&client, &query).await;
         for limit in [1, 7, 1000] {
-            let (all, pages) = walk(&server, &format!("/v1/tables/{table}/rows"), &format!("order={order}&limit={limit}"));
+            let (all, pages) = walk(
+                &server,
+                &format!("/v1/tables/{table}/rows"),
+                &format!("order={order}&limit={limit}"),
+            );
             // A single page without a requested order comes in storage order.
             if order.is_empty() && pages == 1 {
                 assert_eq!(all.len(), wanted.len());
@@ -61,22 +65,35 @@ async fn pages_have_every_row_once() {
                 Value::String(text) => text.replace('T', " "),
                 other => other.to_string(),
             };
-            let all: Vec<Vec<String>> = all.iter().map(|row| row.as_array().expect("an array").iter().map(text).collect()).collect();
+            let all: Vec<Vec<String>> = all
+                .iter()
+                .map(|row| row.as_array().expect("an array").iter().map(text).collect())
+                .collect();
             assert!(all == wanted, "{table} by {order}, {limit} a page: {all:?}\n{wanted:?}");
         }
     }
     // Deletes between pages shift no rows.
     let first = request(&server, "GET", "/v1/tables/keyed/rows?order=k&limit=10&columns=k", None).1;
-    let next = serde_json::from_str::<Value>(&first).expect("JSON")["next"].as_str().expect("more").to_owned();
+    let next = serde_json::from_str::<Value>(&first).expect("JSON")["next"]
+        .as_str()
+        .expect("more")
+        .to_owned();
     run(&client, "DELETE FROM keyed WHERE k < 10").await;
-    let second = request(&server, "GET", &format!("/v1/tables/keyed/rows?limit=1&columns=k&after={next}"), None).1;
+    let second = request(
+        &server,
+        "GET",
+        &format!("/v1/tables/keyed/rows?limit=1&columns=k&after={next}"),
+        None,
+    )
+    .1;
     assert!(second.contains("\"rows\":[[11]]"), "{second}");
 }
 
 #[tokio::test]
 async fn filters_formats_round_trips_and_cors() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = TestServer::start_with(dir.path(), &["--http-origins", "https://app.example.com"], &[]);
+    let server =
+        TestServer::start_with(dir.path(), &["--http-origins", "https://app.example.com"], &[]);
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id INT PRIMARY KEY, tags TEXT[], ok BOOLEAN)").await;
     let row = json!([{"id": 1, "tags": ["a", "b,\"c\"", null], "ok": true}, {"id": 2, "tags": []}, {"id": 3, "tags": "{x}"}]);
@@ -84,7 +101,10 @@ async fn filters_formats_round_trips_and_cors() {
     let get = |query: &str| {
         let (status, body) = request(&server, "GET", &format!("/v1/tables/t/rows?{query}"), None);
         let answer: Value = serde_json::from_str(&body).expect("JSON");
-        (status, if status == 200 { answer["rows"].clone() } else { answer["error"]["code"].clone() })
+        (
+            status,
+            if status == 200 { answer["rows"].clone() } else { answer["error"]["code"].clone() },
+        )
     };
     assert_eq!(get("id=1"), (200, json!([[1, ["a", "b,\"c\"", null], true]])));
     assert_eq!(get("id=1&shape=objects&columns=id,ok"), (200, json!([{"id": 1, "ok": true}])));
@@ -102,25 +122,35 @@ async fn filters_formats_round_trips_and_cors() {
         assert_eq!(get(query), (status, json!(code)), "{query}");
     }
     // A response body is a valid request body.
-    let answer: Value = serde_json::from_str(&request(&server, "GET", "/v1/tables/t/rows", None).1).expect("JSON");
+    let answer: Value =
+        serde_json::from_str(&request(&server, "GET", "/v1/tables/t/rows", None).1).expect("JSON");
     run(&client, "CREATE TABLE copy (id INT PRIMARY KEY, tags TEXT[], ok BOOLEAN)").await;
     let (status, body) = request(&server, "POST", "/v1/tables/copy/rows", Some(&answer));
     assert_eq!(status, 200, "{body}");
-    assert_eq!(rows(&client, "SELECT * FROM copy ORDER BY 1").await, rows(&client, "SELECT * FROM t ORDER BY 1").await);
+    assert_eq!(
+        rows(&client, "SELECT * FROM copy ORDER BY 1").await,
+        rows(&client, "SELECT * FROM t ORDER BY 1").await
+    );
     let sql = json!({"sql": "SELECT cardinality($1::text[]) AS n", "params": [["a", "b"]], "shape": "objects"});
     assert!(request(&server, "POST", "/v1/sql", Some(&sql)).1.contains("[{\"n\":2}]"));
     let sql = json!({"sql": "SELECT 1", "settings": {"nope": 1}});
     assert_eq!(request(&server, "POST", "/v1/sql", Some(&sql)).0, 400);
     assert_eq!(request(&server, "GET", "/v1/errors?job=t", None).0, 200);
     assert_eq!(request(&server, "GET", "/v1/errors?job=nope", None).0, 404);
-    let created: Value = serde_json::from_str(&request_to(&server.http, "GET", "/v1/tables/t", None).1).expect("JSON");
+    let created: Value =
+        serde_json::from_str(&request_to(&server.http, "GET", "/v1/tables/t", None).1)
+            .expect("JSON");
     assert!(created["created_ms"].as_u64().is_some_and(|ms| ms > 1_700_000_000_000), "{created}");
 
     // CORS allows only the configured origins.
     let ask = |origin: &str, method: &str| {
         let mut socket = TcpStream::connect(&server.http).expect("connects");
         let more = "access-control-request-method: POST\r\nsec-fetch-site: cross-site\r\nconnection: close";
-        write!(socket, "{method} /v1/tables HTTP/1.1\r\nhost: localhost\r\norigin: {origin}\r\n{more}\r\n\r\n").expect("sent");
+        write!(
+            socket,
+            "{method} /v1/tables HTTP/1.1\r\nhost: localhost\r\norigin: {origin}\r\n{more}\r\n\r\n"
+        )
+        .expect("sent");
         let mut answer = String::new();
         socket.read_to_string(&mut answer).expect("received");
         answer.to_lowercase()
@@ -128,8 +158,14 @@ async fn filters_formats_round_trips_and_cors() {
     for (method, status) in [("OPTIONS", "204"), ("GET", "200")] {
         let answer = ask("https://app.example.com", method);
         assert!(answer.starts_with(&format!("http/1.1 {status}")), "{answer}");
-        assert!(answer.contains("access-control-allow-origin: https://app.example.com\r\n"), "{answer}");
+        assert!(
+            answer.contains("access-control-allow-origin: https://app.example.com\r\n"),
+            "{answer}"
+        );
         let answer = ask("https://evil.example.com", method);
-        assert!(answer.starts_with("http/1.1 403") && !answer.contains("access-control-allow-origin"), "{answer}");
+        assert!(
+            answer.starts_with("http/1.1 403") && !answer.contains("access-control-allow-origin"),
+            "{answer}"
+        );
     }
 }

@@ -12,8 +12,16 @@ use tokio_postgres::{Client, NoTls};
 pub async fn login(server: &TestServer, user: &str, password: &str) -> Result<Client, String> {
     let (host, port) = server.pg.split_once(':').expect("an address");
     let mut config = tokio_postgres::Config::new();
-    config.host(host).port(port.parse().expect("a port")).dbname("dev").user(user).password(password);
-    let (client, connection) = config.connect(NoTls).await.map_err(|e| e.code().map_or_else(|| e.to_string(), |c| c.code().to_owned()))?;
+    config
+        .host(host)
+        .port(port.parse().expect("a port"))
+        .dbname("dev")
+        .user(user)
+        .password(password);
+    let (client, connection) = config
+        .connect(NoTls)
+        .await
+        .map_err(|e| e.code().map_or_else(|| e.to_string(), |c| c.code().to_owned()))?;
     tokio::spawn(connection);
     Ok(client)
 }
@@ -21,7 +29,9 @@ pub async fn login(server: &TestServer, user: &str, password: &str) -> Result<Cl
 /// The answer to a statement over HTTP, as a user with a password.
 pub async fn post(server: &TestServer, user: Option<(&str, &str)>, sql: &str) -> String {
     let body = serde_json::json!({ "sql": sql }).to_string();
-    let credentials = user.map(|(user, password)| format!("Authorization: Basic {}\r\n", BASE64.encode(format!("{user}:{password}"))));
+    let credentials = user.map(|(user, password)| {
+        format!("Authorization: Basic {}\r\n", BASE64.encode(format!("{user}:{password}")))
+    });
     send(server, "/v1/sql", &credentials.unwrap_or_default(), &body).await
 }
 
@@ -59,7 +69,11 @@ async fn the_first_password_enables_authentication() {
     assert_eq!(refused(&root, "CREATE USER ann SUPERUSER").await.0, "42710");
     let shown = rows(&root, "SELECT rolname FROM pg_roles ORDER BY 1").await;
     assert_eq!(shown, [["ann"], ["bob"], ["root"]]);
-    assert!(!value(&root, "SELECT string_agg(statement, ';') FROM eddy_catalog.sessions").await.contains("pencil"));
+    assert!(
+        !value(&root, "SELECT string_agg(statement, ';') FROM eddy_catalog.sessions")
+            .await
+            .contains("pencil")
+    );
 
     let ann = login(&server, "ann", "it's").await.expect("the right password");
     assert_eq!(value(&ann, "SELECT current_user").await, "ann");
@@ -67,7 +81,11 @@ async fn the_first_password_enables_authentication() {
     // A wrong password, a user without one and an unknown user get the same error after the same delay.
     for (user, password) in [("root", "Pencil"), ("ann", "pencil"), ("bob", "x"), ("nobody", "x")] {
         let start = Instant::now();
-        assert_eq!(login(&server, user, password).await.map(drop), Err("28P01".to_owned()), "{user}");
+        assert_eq!(
+            login(&server, user, password).await.map(drop),
+            Err("28P01".to_owned()),
+            "{user}"
+        );
         assert!(start.elapsed() >= Duration::from_millis(500), "{user}");
     }
     assert_eq!(http_status(&server, None).await, "401");
@@ -96,7 +114,17 @@ async fn other_machines_are_served_only_with_a_password() {
     let dir = tempfile::tempdir().expect("a directory");
     let start = |more: &[&str]| {
         let mut command = program();
-        command.args(["standalone", "--pg-listen", "0.0.0.0:0", "--http-listen", "127.0.0.1:0", "--data-dir"]).arg(dir.path()).args(more);
+        command
+            .args([
+                "standalone",
+                "--pg-listen",
+                "0.0.0.0:0",
+                "--http-listen",
+                "127.0.0.1:0",
+                "--data-dir",
+            ])
+            .arg(dir.path())
+            .args(more);
         command.output().expect("the binary runs")
     };
     let refused = start(&[]);
@@ -105,10 +133,18 @@ async fn other_machines_are_served_only_with_a_password() {
     assert!(said.contains("EDDYLINE_ROOT_PASSWORD") && said.contains("--allow-anybody"), "{said}");
     let file = dir.path().join("password");
     std::fs::write(&file, "pencil\nnot this\n").expect("written");
-    let server = TestServer::start_with(dir.path(), &["--root-password", &format!("@{}", file.display())], &[]);
+    let server = TestServer::start_with(
+        dir.path(),
+        &["--root-password", &format!("@{}", file.display())],
+        &[],
+    );
     let root = login(&server, "root", "pencil").await.expect("the first password");
     run(&root, "ALTER USER root PASSWORD 'own'").await;
-    assert!(!value(&root, "SELECT string_agg(value, ';') FROM eddy_catalog.settings").await.contains("pencil"));
+    assert!(
+        !value(&root, "SELECT string_agg(value, ';') FROM eddy_catalog.settings")
+            .await
+            .contains("pencil")
+    );
     assert_eq!(server.stop(), Some(0));
     let server = TestServer::start_with(dir.path(), &["--root-password", "pencil"], &[]);
     login(&server, "root", "own").await.expect("a start does not change it");
@@ -120,10 +156,23 @@ async fn signed_webhooks_need_no_password() {
     let server = TestServer::start_with(dir.path(), &["--root-password", "pencil"], &[]);
     let root = login(&server, "root", "pencil").await.expect("the first password");
     run(&root, "CREATE TABLE open (k INT) WITH (connector = 'webhook')").await;
-    let signed = "signature.header = 'x-token', signature.algorithm = 'none', signature.secret = 'abc'";
-    run(&root, &format!("CREATE TABLE signed (k INT) WITH (connector = 'webhook', {signed})")).await;
-    for (table, token, status) in [("signed", "abc", "200"), ("signed", "abd", "401"), ("open", "abc", "401"), ("missing", "abc", "401")] {
-        let answer = send(&server, &format!("/v1/webhooks/{table}"), &format!("X-Token: {token}\r\n"), r#"{"k": 1}"#).await;
+    let signed =
+        "signature.header = 'x-token', signature.algorithm = 'none', signature.secret = 'abc'";
+    run(&root, &format!("CREATE TABLE signed (k INT) WITH (connector = 'webhook', {signed})"))
+        .await;
+    for (table, token, status) in [
+        ("signed", "abc", "200"),
+        ("signed", "abd", "401"),
+        ("open", "abc", "401"),
+        ("missing", "abc", "401"),
+    ] {
+        let answer = send(
+            &server,
+            &format!("/v1/webhooks/{table}"),
+            &format!("X-Token: {token}\r\n"),
+            r#"{"k": 1}"#,
+        )
+        .await;
         assert_eq!(answer.split(' ').nth(1), Some(status), "{table} {token}: {answer}");
     }
     assert_eq!(value(&root, "SELECT count(*) FROM signed").await, "1");
@@ -133,7 +182,8 @@ async fn signed_webhooks_need_no_password() {
 async fn logins_and_changes_are_audited() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start_with(dir.path(), &[], &[("EDDYLINE_ROOT_PASSWORD", "pencil")]);
-    let url = |user: &str, password: &str| format!("postgres://{user}:{password}@{}/dev", server.pg);
+    let url =
+        |user: &str, password: &str| format!("postgres://{user}:{password}@{}/dev", server.pg);
     let connect = |url: String| async move {
         let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
         tokio::spawn(async move { drop(connection.await) });
@@ -146,7 +196,9 @@ async fn logins_and_changes_are_audited() {
     let ann = connect(url("ann", "rubber")).await.expect("ann comes in");
     assert_eq!(refused(&ann, "DROP TABLE t").await.0, "42501");
     let events = "SELECT event, \"user\", sqlstate, coalesce(left(statement, 11), '') FROM eddy_catalog.audit ORDER BY time";
-    let line = |event: &str, user: &str, state: &str, text: &str| [event, user, state, text].map(str::to_owned).to_vec();
+    let line = |event: &str, user: &str, state: &str, text: &str| {
+        [event, user, state, text].map(str::to_owned).to_vec()
+    };
     let expected = [
         line("login", "root", "00000", ""),
         line("statement", "root", "00000", "CREATE TABL"),
@@ -156,7 +208,14 @@ async fn logins_and_changes_are_audited() {
         line("statement", "ann", "42501", "DROP TABLE "),
     ];
     assert_eq!(rows(&root, events).await, expected);
-    assert_eq!(value(&root, "SELECT count(*) FROM eddy_catalog.audit WHERE statement LIKE '%rubber%'").await, "0");
+    assert_eq!(
+        value(&root, "SELECT count(*) FROM eddy_catalog.audit WHERE statement LIKE '%rubber%'")
+            .await,
+        "0"
+    );
     // Ordinary users see only their own audit records.
-    assert_eq!(value(&ann, "SELECT count(*) FROM eddy_catalog.audit WHERE \"user\" <> 'ann'").await, "0");
+    assert_eq!(
+        value(&ann, "SELECT count(*) FROM eddy_catalog.audit WHERE \"user\" <> 'ann'").await,
+        "0"
+    );
 }

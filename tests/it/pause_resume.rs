@@ -47,16 +47,32 @@ async fn paused_sources_and_sinks_move_no_rows() {
     // A sink keeps what it has not delivered.
     run(&client, "CREATE TABLE t (id INT) APPEND ONLY").await;
     let (target, _notes) = crate::webhooks::receiver();
-    run(&client, &format!("CREATE SINK k FROM t WITH (connector = 'http', url = '{target}')")).await;
+    run(&client, &format!("CREATE SINK k FROM t WITH (connector = 'http', url = '{target}')"))
+        .await;
     run(&client, "ALTER SINK k PAUSE").await;
     run(&client, "INSERT INTO t SELECT i FROM generate_series(1, 10) i").await;
-    until(&client, "SELECT backlog, status FROM eddy_catalog.sinks WHERE name = 'k'", |rows| rows == [["10", "paused"]]).await;
+    until(&client, "SELECT backlog, status FROM eddy_catalog.sinks WHERE name = 'k'", |rows| {
+        rows == [["10", "paused"]]
+    })
+    .await;
     run(&client, "ALTER SINK k RESUME").await;
-    until(&client, "SELECT backlog FROM eddy_catalog.sinks WHERE name = 'k'", |rows| rows == [["0"]]).await;
+    until(&client, "SELECT backlog FROM eddy_catalog.sinks WHERE name = 'k'", |rows| {
+        rows == [["0"]]
+    })
+    .await;
 
     // A paused webhook asks its sender to retry.
     run(&client, "CREATE TABLE hook (id INT) WITH (connector = 'webhook', signature.algorithm = 'none', signature.header = 'x-key', signature.secret = 'key') FORMAT PLAIN ENCODE JSON").await;
-    let send = || request_with(&server.http, "POST", "/v1/webhooks/hook", &[("x-key", "key")], Some(&json!({"id": 1}))).status;
+    let send = || {
+        request_with(
+            &server.http,
+            "POST",
+            "/v1/webhooks/hook",
+            &[("x-key", "key")],
+            Some(&json!({"id": 1})),
+        )
+        .status
+    };
     assert_eq!(send(), 200);
     run(&client, "ALTER TABLE hook PAUSE").await;
     assert_eq!(send(), 503);

@@ -25,7 +25,10 @@ async fn heavy_queries_block_no_other_session_and_cancel_promptly() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     client.batch_execute("CREATE TABLE t (id INT PRIMARY KEY, v INT)").await.expect("created");
-    client.batch_execute("INSERT INTO t SELECT g, g % 100 FROM generate_series(1, 50000) g").await.expect("inserted");
+    client
+        .batch_execute("INSERT INTO t SELECT g, g % 100 FROM generate_series(1, 50000) g")
+        .await
+        .expect("inserted");
 
     let mut heavy = Vec::new();
     for _ in 0..8 {
@@ -33,12 +36,19 @@ async fn heavy_queries_block_no_other_session_and_cancel_promptly() {
         let cancel = client.cancel_token();
         heavy.push((cancel, tokio::spawn(async move { client.batch_execute(HEAVY).await })));
     }
-    until(&client, "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND pid <> pg_backend_pid()", |rows| rows == [["8"]])
-        .await;
+    until(
+        &client,
+        "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND pid <> pg_backend_pid()",
+        |rows| rows == [["8"]],
+    )
+    .await;
     for i in 0..50 {
         let start = Instant::now();
         assert_eq!(rows(&client, &format!("SELECT v FROM t WHERE id = {}", i + 1)).await.len(), 1);
-        client.batch_execute(&format!("INSERT INTO t VALUES ({}, 0)", 100_000 + i)).await.expect("inserted");
+        client
+            .batch_execute(&format!("INSERT INTO t VALUES ({}, 0)", 100_000 + i))
+            .await
+            .expect("inserted");
         drop(server.connect().await);
         // Far above what it takes: the machine may run other tests.
         assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
@@ -48,7 +58,10 @@ async fn heavy_queries_block_no_other_session_and_cancel_promptly() {
         cancel.cancel_query(NoTls).await.expect("asked");
     }
     for (_, query) in heavy {
-        assert_eq!(query.await.expect("ended").expect_err("cancelled").code().map(|c| c.code()), Some("57014"));
+        assert_eq!(
+            query.await.expect("ended").expect_err("cancelled").code().map(|c| c.code()),
+            Some("57014")
+        );
     }
     assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
 
@@ -64,6 +77,9 @@ async fn heavy_queries_block_no_other_session_and_cancel_promptly() {
         assert!(took < Duration::from_secs(3), "{sql}: {took:?}");
     }
     // The name is free, and nothing was written.
-    client.batch_execute("CREATE MATERIALIZED VIEW pairs AS SELECT count(*) AS n FROM t").await.expect("created");
+    client
+        .batch_execute("CREATE MATERIALIZED VIEW pairs AS SELECT count(*) AS n FROM t")
+        .await
+        .expect("created");
     assert_eq!(rows(&client, "SELECT n FROM pairs").await, [["50050"]]);
 }

@@ -28,14 +28,24 @@ async fn views_with_range_frames_equal_their_queries() {
     run(&client, "CREATE TABLE t (id int PRIMARY KEY, g int, k int, v int)").await;
     run(&client, "INSERT INTO t SELECT n, n % 2, nullif(n * 31 % 401, 17), n % 13 FROM generate_series(1, 900) n").await;
     for (number, call) in CALLS.iter().enumerate() {
-        run(&client, &format!("CREATE MATERIALIZED VIEW v{number} AS SELECT id, {call} AS w FROM t")).await;
+        run(
+            &client,
+            &format!("CREATE MATERIALIZED VIEW v{number} AS SELECT id, {call} AS w FROM t"),
+        )
+        .await;
     }
     let mut random = SmallRng::seed_from_u64(1);
     for _ in 0..sized(10, 60, 1000) {
-        let (id, k, count) = (random.random_range(1..1000), random.random_range(-30..430), random.random_range(0..3));
+        let (id, k, count) = (
+            random.random_range(1..1000),
+            random.random_range(-30..430),
+            random.random_range(0..3),
+        );
         let change = match random.random_range(0..5) {
             0 => format!("DELETE FROM t WHERE id BETWEEN {id} AND {id} + {count}"),
-            1 => format!("INSERT INTO t SELECT {id} + n, n % 2, {k} + n * 5, 100 FROM generate_series(0, {count}) n"),
+            1 => format!(
+                "INSERT INTO t SELECT {id} + n, n % 2, {k} + n * 5, 100 FROM generate_series(0, {count}) n"
+            ),
             2 => format!("UPDATE t SET k = {k} WHERE id = {id}"),
             3 => format!("UPDATE t SET k = NULL WHERE id = {id}"),
             _ => format!("UPDATE t SET v = v + 50 WHERE id BETWEEN {id} AND {id} + {count}"),

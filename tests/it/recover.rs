@@ -17,8 +17,14 @@ async fn a_source_resumes_at_its_offset() {
     run(&client, "CREATE TABLE other (id INT)").await;
     let jobs = "SELECT status FROM eddy_catalog.jobs ORDER BY name";
     until(&client, jobs, |rows| rows == [["running"], ["quarantined"]]).await;
-    let hint = client.simple_query("CREATE MATERIALIZED VIEW v AS SELECT * FROM strict").await.expect_err("it does not run");
-    assert!(hint.as_db_error().and_then(|e| e.hint()).is_some_and(|hint| hint.contains("RECOVER")), "{hint:?}");
+    let hint = client
+        .simple_query("CREATE MATERIALIZED VIEW v AS SELECT * FROM strict")
+        .await
+        .expect_err("it does not run");
+    assert!(
+        hint.as_db_error().and_then(|e| e.hint()).is_some_and(|hint| hint.contains("RECOVER")),
+        "{hint:?}"
+    );
 
     run(&client, "ALTER TABLE strict SET on_error = 'record'; RECOVER").await;
     until(&client, "SELECT id FROM strict ORDER BY id", |rows| rows == [["1"], ["3"]]).await;
@@ -36,11 +42,19 @@ async fn recovered_views_catch_up() {
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY, v INT); INSERT INTO t SELECT i, i % 3 FROM generate_series(1, 99) i").await;
     run(&client, "CREATE MATERIALIZED VIEW m AS SELECT v, count(*) AS n FROM t GROUP BY v").await;
-    run(&client, "CREATE MATERIALIZED VIEW top AS SELECT max(n) AS n FROM m; CREATE INDEX by_n ON m (n)").await;
+    run(
+        &client,
+        "CREATE MATERIALIZED VIEW top AS SELECT max(n) AS n FROM m; CREATE INDEX by_n ON m (n)",
+    )
+    .await;
     let job = value(&client, "SELECT id FROM eddy_catalog.jobs WHERE name = 'm'").await;
     assert_eq!(server.stop(), Some(0));
 
-    let server = TestServer::start_with(dir.path(), &[], &[("EDDYLINE_FAILPOINTS", &format!("actors_barrier@{job}=panic"))]);
+    let server = TestServer::start_with(
+        dir.path(),
+        &[],
+        &[("EDDYLINE_FAILPOINTS", &format!("actors_barrier@{job}=panic"))],
+    );
     let client = server.connect().await;
     let given_up = "SELECT name FROM eddy_catalog.jobs WHERE status = 'quarantined' ORDER BY name";
     until(&client, given_up, |rows| rows == [["by_n"], ["m"], ["top"]]).await;
@@ -67,12 +81,20 @@ async fn a_table_that_fails_again_keeps_its_rows() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (k INT PRIMARY KEY); INSERT INTO t SELECT * FROM generate_series(1, 50)").await;
+    run(
+        &client,
+        "CREATE TABLE t (k INT PRIMARY KEY); INSERT INTO t SELECT * FROM generate_series(1, 50)",
+    )
+    .await;
     run(&client, "CREATE MATERIALIZED VIEW m AS SELECT count(*) AS n FROM t").await;
     let job = value(&client, "SELECT id FROM eddy_catalog.jobs WHERE name = 't'").await;
     assert_eq!(server.stop(), Some(0));
 
-    let server = TestServer::start_with(dir.path(), &[], &[("EDDYLINE_FAILPOINTS", &format!("actors_barrier@{job}=panic"))]);
+    let server = TestServer::start_with(
+        dir.path(),
+        &[],
+        &[("EDDYLINE_FAILPOINTS", &format!("actors_barrier@{job}=panic"))],
+    );
     let client = server.connect().await;
     for _ in 0..50 {
         // Any result is acceptable: the statement races with the job's return to quarantine.
@@ -85,7 +107,9 @@ async fn a_table_that_fails_again_keeps_its_rows() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "RECOVER").await;
-    until(&client, "SELECT DISTINCT status FROM eddy_catalog.jobs", |rows| rows == [["running"]]).await;
+    until(&client, "SELECT DISTINCT status FROM eddy_catalog.jobs", |rows| rows == [["running"]])
+        .await;
     run(&client, "INSERT INTO t VALUES (51)").await;
-    until(&client, "SELECT n, (SELECT count(*) FROM t) FROM m", |rows| rows == [["51", "51"]]).await;
+    until(&client, "SELECT n, (SELECT count(*) FROM t) FROM m", |rows| rows == [["51", "51"]])
+        .await;
 }

@@ -47,7 +47,12 @@ fn elapsed() -> Duration {
 }
 
 /// Steps until `until` holds; panics with `why` if that takes too long.
-fn step(sim: &mut Sim, limit: Duration, until: &mut dyn FnMut(&mut Sim) -> bool, why: &dyn Fn() -> String) {
+fn step(
+    sim: &mut Sim,
+    limit: Duration,
+    until: &mut dyn FnMut(&mut Sim) -> bool,
+    why: &dyn Fn() -> String,
+) {
     let deadline = sim.elapsed() + limit;
     while !until(sim) {
         assert!(sim.elapsed() < deadline, "{}", why());
@@ -81,7 +86,10 @@ fn hurt(sim: &mut Sim, random: &mut SmallRng, history: &SimulationHistory, fault
         }
         3 => {
             history.note(node, "is cut off");
-            NODES.iter().filter(|(name, _)| *name != node).for_each(|(name, _)| sim.partition(node, *name));
+            NODES
+                .iter()
+                .filter(|(name, _)| *name != node)
+                .for_each(|(name, _)| sim.partition(node, *name));
         }
         4 if node != other => {
             history.note(node, &format!("does not reach {other}"));
@@ -108,8 +116,15 @@ fn world(seed: u64) -> Arc<SimulationHistory> {
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a folder");
     let objects = ObjectStorage::open("memory://bucket").expect("a store");
     let mut builder = turmoil::Builder::new();
-    builder.rng_seed(seed).enable_random_order().simulation_duration(Duration::from_secs(3600)).tick_duration(Duration::from_millis(2));
-    builder.min_message_latency(Duration::ZERO).max_message_latency(Duration::from_millis(4)).tcp_capacity(4096);
+    builder
+        .rng_seed(seed)
+        .enable_random_order()
+        .simulation_duration(Duration::from_secs(3600))
+        .tick_duration(Duration::from_millis(2));
+    builder
+        .min_message_latency(Duration::ZERO)
+        .max_message_latency(Duration::from_millis(4))
+        .tcp_capacity(4096);
     let mut sim = builder.build();
     let io = IoFaults::new(seed, 10, Duration::from_secs(5));
     for (name, role) in NODES {
@@ -117,10 +132,13 @@ fn world(seed: u64) -> Arc<SimulationHistory> {
         let objects = objects.clone().with_faults(random.random(), share);
         let (dir, history) = (dir.path().join(name), history.clone());
         let io = io.clone();
-        sim.host(name, move || nodes::run(name, role, dir.clone(), objects.clone(), history.clone(), io.clone()));
+        sim.host(name, move || {
+            nodes::run(name, role, dir.clone(), objects.clone(), history.clone(), io.clone())
+        });
     }
     let behind = || format!("no progress of {:?}", history.behind());
-    let all_are_done = |_: &mut Sim| history.behind().is_empty() && elapsed() > Duration::from_secs(5);
+    let all_are_done =
+        |_: &mut Sim| history.behind().is_empty() && elapsed() > Duration::from_secs(5);
     step(&mut sim, PROGRESS, &mut { all_are_done }, &behind);
     history.enter(SimulationPhase::Faults);
     io.enable(true);
@@ -167,14 +185,21 @@ fn run_once<T: Send + 'static>(seed: u64, world: fn(u64) -> T) -> T {
         assert_eq!(PANICS.get(), 0, "a task has panicked");
         outcome
     });
-    done.expect("a thread").join().unwrap_or_else(|_| panic!("seed {seed} fails: EDDYLINE_SEED={seed}"))
+    done.expect("a thread")
+        .join()
+        .unwrap_or_else(|_| panic!("seed {seed} fails: EDDYLINE_SEED={seed}"))
 }
 
 fn watch() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
         if let Ok(filter) = std::env::var("EDDYLINE_LOG") {
-            tracing_subscriber::fmt().with_env_filter(filter).without_time().with_ansi(false).with_writer(std::io::stderr).init();
+            tracing_subscriber::fmt()
+                .with_env_filter(filter)
+                .without_time()
+                .with_ansi(false)
+                .with_writer(std::io::stderr)
+                .init();
         }
         let hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {

@@ -73,15 +73,22 @@ impl AsyncDB for Session {
     type ColumnType = DefaultColumnType;
 
     async fn run(&mut self, sql: &str) -> Result<DBOutput<DefaultColumnType>, StatementError> {
-        let sql = if self.postgres { sql.replace("MATERIALIZED VIEW", "VIEW") } else { sql.to_owned() };
+        let sql =
+            if self.postgres { sql.replace("MATERIALIZED VIEW", "VIEW") } else { sql.to_owned() };
         let first = sql.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
         let returning = sql.to_ascii_uppercase().contains(" RETURNING ");
-        if !returning && !["SELECT", "WITH", "VALUES", "SHOW", "EXPLAIN", "FETCH", "TABLE", "EXECUTE"].contains(&first.as_str()) {
+        if !returning
+            && !["SELECT", "WITH", "VALUES", "SHOW", "EXPLAIN", "FETCH", "TABLE", "EXECUTE"]
+                .contains(&first.as_str())
+        {
             let done = self.client.simple_query(&sql).await?;
-            let count = done.iter().find_map(|m| if let SimpleQueryMessage::CommandComplete(n) = m { Some(*n) } else { None });
+            let count = done.iter().find_map(|m| {
+                if let SimpleQueryMessage::CommandComplete(n) = m { Some(*n) } else { None }
+            });
             return Ok(DBOutput::StatementComplete(count.unwrap_or(0)));
         }
-        let types = self.client.prepare(&sql).await?.columns().iter().map(|c| letter(c.type_())).collect();
+        let types =
+            self.client.prepare(&sql).await?.columns().iter().map(|c| letter(c.type_())).collect();
         let mut rows = Vec::new();
         for message in self.client.simple_query(&sql).await? {
             if let SimpleQueryMessage::Row(row) = message {
@@ -114,7 +121,10 @@ impl AsyncDB for Session {
 /// The scripts, sorted.
 fn files() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slt");
-    let mut all: Vec<_> = std::fs::read_dir(folder).expect("the folder").map(|e| e.expect("an entry").path()).collect();
+    let mut all: Vec<_> = std::fs::read_dir(folder)
+        .expect("the folder")
+        .map(|e| e.expect("an entry").path())
+        .collect();
     all.retain(|p| p.extension().is_some_and(|e| e == "slt"));
     all.sort();
     all

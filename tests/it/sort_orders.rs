@@ -18,10 +18,15 @@ const RECORDED_QUERIES: u64 = 1_000;
 /// Rows in order, as `1,NULL 2,3`, or the error.
 async fn answer(client: &Client, sql: &str) -> String {
     let text = |message: &SimpleQueryMessage| match message {
-        SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|at| row.get(at).unwrap_or("NULL")).collect::<Vec<_>>().join(",")),
+        SimpleQueryMessage::Row(row) => Some(
+            (0..row.len()).map(|at| row.get(at).unwrap_or("NULL")).collect::<Vec<_>>().join(","),
+        ),
         _ => None,
     };
-    client.simple_query(sql).await.map_or_else(|error| error_text(&error), |all| all.iter().filter_map(text).collect::<Vec<_>>().join(" "))
+    client.simple_query(sql).await.map_or_else(
+        |error| error_text(&error),
+        |all| all.iter().filter_map(text).collect::<Vec<_>>().join(" "),
+    )
 }
 
 fn digest(answer: &str) -> String {
@@ -29,9 +34,14 @@ fn digest(answer: &str) -> String {
 }
 
 fn seeds() -> Range<u64> {
-    let Ok(wanted) = std::env::var("EDDYLINE_SEED") else { return 0..sized(100, RECORDED_QUERIES, 20_000) };
+    let Ok(wanted) = std::env::var("EDDYLINE_SEED") else {
+        return 0..sized(100, RECORDED_QUERIES, 20_000);
+    };
     let number = |text: &str| text.parse::<u64>().expect("EDDYLINE_SEED is a number or two (3..7)");
-    wanted.split_once("..").map_or_else(|| number(&wanted)..number(&wanted) + 1, |(first, end)| number(first)..number(end))
+    wanted.split_once("..").map_or_else(
+        || number(&wanted)..number(&wanted) + 1,
+        |(first, end)| number(first)..number(end),
+    )
 }
 
 async fn started(parallelism: &str, setup: &str) -> (TestServer, Client, tempfile::TempDir) {
@@ -46,7 +56,8 @@ async fn started(parallelism: &str, setup: &str) -> (TestServer, Client, tempfil
 async fn random_reports_equal_those_of_postgres_in_order() {
     let tables = generator::tables();
     // Plans differ with the number of partitions.
-    let servers = [started("1", &tables).await, started("2", &tables).await, started("5", &tables).await];
+    let servers =
+        [started("1", &tables).await, started("2", &tables).await, started("5", &tables).await];
     let postgres = PostgresServer::start_if_requested().await;
     let mut reference = None;
     if let Some(postgres) = &postgres {
@@ -73,14 +84,25 @@ async fn random_reports_equal_those_of_postgres_in_order() {
         let (is_right, theirs) = match &reference {
             Some(reference) => {
                 let theirs = answer(reference, &sql).await;
-                assert!(!theirs.starts_with('['), "seed {seed}: PostgreSQL refuses {sql}\n{theirs}");
-                assert!(known.is_none_or(|known| *known == digest(&theirs)), "seed {seed}: {path} is old; write it with BLESS=1");
+                assert!(
+                    !theirs.starts_with('['),
+                    "seed {seed}: PostgreSQL refuses {sql}\n{theirs}"
+                );
+                assert!(
+                    known.is_none_or(|known| *known == digest(&theirs)),
+                    "seed {seed}: {path} is old; write it with BLESS=1"
+                );
                 (ours == theirs, theirs)
             }
-            None => (*known.expect("this seed needs a PostgreSQL") == digest(&ours), "another digest".to_owned()),
+            None => (
+                *known.expect("this seed needs a PostgreSQL") == digest(&ours),
+                "another digest".to_owned(),
+            ),
         };
         if !is_right {
-            failures.push(format!("seed {seed}: {sql}\n  we:         {ours:.300}\n  PostgreSQL: {theirs:.300}"));
+            failures.push(format!(
+                "seed {seed}: {sql}\n  we:         {ours:.300}\n  PostgreSQL: {theirs:.300}"
+            ));
         }
     }
     println!("{} queries, {} differ", seeds().count(), failures.len());
@@ -141,7 +163,8 @@ async fn a_proven_order_is_not_sorted_again() {
     let (_server, client, _dir) = started("2", REPORT_TABLES).await;
     run(&client, "SET statement_timeout = '60s'").await;
     // A sort of this series would not end.
-    let endless = "SELECT g FROM generate_series(1, 1000000000000000) g WHERE g % 2 = 0 ORDER BY g LIMIT 3";
+    let endless =
+        "SELECT g FROM generate_series(1, 1000000000000000) g WHERE g % 2 = 0 ORDER BY g LIMIT 3";
     assert_eq!(answer(&client, endless).await, "2 4 6");
     for (sql, sorts) in [
         ("SELECT n, rank() OVER (ORDER BY n) FROM sales ORDER BY n", 1),
@@ -150,9 +173,14 @@ async fn a_proven_order_is_not_sorted_again() {
         ("SELECT n FROM (SELECT * FROM sales ORDER BY n LIMIT 3) s ORDER BY n DESC", 2),
     ] {
         let plan = rows(&client, &format!("EXPLAIN ANALYZE {sql}")).await.concat();
-        assert_eq!(plan.iter().filter(|line| line.contains("SortExec")).count(), sorts, "{sql}\n{plan:#?}");
+        assert_eq!(
+            plan.iter().filter(|line| line.contains("SortExec")).count(),
+            sorts,
+            "{sql}\n{plan:#?}"
+        );
     }
-    let plan = rows(&client, "EXPLAIN ANALYZE SELECT * FROM sales ORDER BY n LIMIT 2").await.concat();
+    let plan =
+        rows(&client, "EXPLAIN ANALYZE SELECT * FROM sales ORDER BY n LIMIT 2").await.concat();
     assert!(plan.iter().any(|line| line.contains("TopK")), "{plan:#?}");
 }
 
@@ -160,7 +188,15 @@ async fn a_proven_order_is_not_sorted_again() {
 async fn rows_that_are_dropped_are_not_computed() {
     let (_server, client, _dir) =
         started("2", "CREATE TABLE t (k TEXT, a TEXT, b TEXT); INSERT INTO t VALUES ('num', '1', '2'), ('x', 'a', 'b')").await;
-    for from in ["t WHERE k LIKE 'nu%'", "t WHERE k LIKE 'nu%' ORDER BY k LIMIT 1", "(SELECT * FROM t ORDER BY k LIMIT 1) s"] {
-        assert_eq!(answer(&client, &format!("SELECT k, a::int + b::int FROM {from}")).await, "num,3", "{from}");
+    for from in [
+        "t WHERE k LIKE 'nu%'",
+        "t WHERE k LIKE 'nu%' ORDER BY k LIMIT 1",
+        "(SELECT * FROM t ORDER BY k LIMIT 1) s",
+    ] {
+        assert_eq!(
+            answer(&client, &format!("SELECT k, a::int + b::int FROM {from}")).await,
+            "num,3",
+            "{from}"
+        );
     }
 }

@@ -14,7 +14,11 @@ async fn more_groups_and_rows_than_memory() {
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id bigint PRIMARY KEY, g bigint, v bigint, s text)").await;
     run(&client, "CREATE MATERIALIZED VIEW m AS SELECT g, count(*) AS c, sum(v) AS v, count(DISTINCT s) AS d FROM t GROUP BY g").await;
-    run(&client, "CREATE MATERIALIZED VIEW n AS SELECT g, count(*) AS c, sum(v) AS v FROM t GROUP BY g").await;
+    run(
+        &client,
+        "CREATE MATERIALIZED VIEW n AS SELECT g, count(*) AS c, sum(v) AS v FROM t GROUP BY g",
+    )
+    .await;
     let part = ROWS / 8;
     let insert = |from: i64, v: &str| {
         format!(
@@ -35,8 +39,16 @@ async fn more_groups_and_rows_than_memory() {
     let rest: i64 = (2 * part..ROWS).map(|x| x % 1000).sum();
     let expected = format!("{} {}", ROWS - part, rest - (part - zero));
     for view in ["m", "n"] {
-        assert_eq!(value(&client, &format!("SELECT sum(c) || ' ' || sum(v) FROM {view}")).await, expected, "{view}");
-        assert_eq!(value(&client, &format!("SELECT count(*) FROM {view}")).await, (ROWS - part).to_string(), "{view}");
+        assert_eq!(
+            value(&client, &format!("SELECT sum(c) || ' ' || sum(v) FROM {view}")).await,
+            expected,
+            "{view}"
+        );
+        assert_eq!(
+            value(&client, &format!("SELECT count(*) FROM {view}")).await,
+            (ROWS - part).to_string(),
+            "{view}"
+        );
     }
 
     server.kill_hard();
@@ -45,6 +57,10 @@ async fn more_groups_and_rows_than_memory() {
     run(&client, &insert(part, "1")).await;
     for view in ["m", "n"] {
         let expected = format!("{ROWS} {}", rest + part - (part - zero));
-        assert_eq!(value(&client, &format!("SELECT sum(c) || ' ' || sum(v) FROM {view}")).await, expected, "{view}");
+        assert_eq!(
+            value(&client, &format!("SELECT sum(c) || ' ' || sum(v) FROM {view}")).await,
+            expected,
+            "{view}"
+        );
     }
 }

@@ -1,7 +1,9 @@
 //! Subscriptions deliver each change once and in order, from the commit that created them.
 
 use crate::harness::cluster::{self, NodeProcess, TestCluster};
-use crate::harness::{TIMEOUT, TestServer, error_text, nightly, refused, rows, run, run_with_retries, value};
+use crate::harness::{
+    TIMEOUT, TestServer, error_text, nightly, refused, rows, run, run_with_retries, value,
+};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,9 +14,16 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 /// The rows of a FETCH, without `rw_timestamp`.
 async fn try_fetch(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgres::Error> {
-    let messages = tokio::time::timeout(TIMEOUT, client.simple_query(sql)).await.unwrap_or_else(|_| panic!("{sql} does not return"))?;
-    let text = |row: &SimpleQueryRow| (0..row.len() - 1).map(|i| row.get(i).unwrap_or("NULL")).collect::<Vec<_>>().join(" ");
-    Ok(messages.iter().filter_map(|m| if let SimpleQueryMessage::Row(row) = m { Some(text(row)) } else { None }).collect())
+    let messages = tokio::time::timeout(TIMEOUT, client.simple_query(sql))
+        .await
+        .unwrap_or_else(|_| panic!("{sql} does not return"))?;
+    let text = |row: &SimpleQueryRow| {
+        (0..row.len() - 1).map(|i| row.get(i).unwrap_or("NULL")).collect::<Vec<_>>().join(" ")
+    };
+    Ok(messages
+        .iter()
+        .filter_map(|m| if let SimpleQueryMessage::Row(row) = m { Some(text(row)) } else { None })
+        .collect())
 }
 
 async fn fetch(client: &Client, sql: &str) -> Vec<String> {
@@ -30,7 +39,8 @@ async fn commit_each(client: &Client, statements: &[&str]) {
 
 /// All that a new cursor gets at once.
 async fn changes(client: &Client, subscription: &str, since: &str) -> Vec<String> {
-    run(client, &format!("DECLARE once SUBSCRIPTION CURSOR FOR {subscription} SINCE {since}")).await;
+    run(client, &format!("DECLARE once SUBSCRIPTION CURSOR FOR {subscription} SINCE {since}"))
+        .await;
     let fetched = fetch(client, "FETCH ALL FROM once").await;
     run(client, "CLOSE once").await;
     fetched
@@ -43,23 +53,44 @@ async fn a_subscription_begins_with_the_commit_that_created_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY)", "CREATE SUBSCRIPTION s FROM t"]).await;
-    commit_each(&client, &["INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)", "INSERT INTO t VALUES (3)"]).await;
+    commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY)", "CREATE SUBSCRIPTION s FROM t"])
+        .await;
+    commit_each(
+        &client,
+        &["INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)", "INSERT INTO t VALUES (3)"],
+    )
+    .await;
     assert_eq!(changes(&client, "s", "begin()").await, ["1 Insert", "2 Insert", "3 Insert"]);
 
     run(&client, "CREATE MATERIALIZED VIEW v AS SELECT sum(k) AS total FROM t").await;
-    commit_each(&client, &["CREATE SUBSCRIPTION later FROM t", "CREATE SUBSCRIPTION of_view FROM v"]).await;
+    commit_each(
+        &client,
+        &["CREATE SUBSCRIPTION later FROM t", "CREATE SUBSCRIPTION of_view FROM v"],
+    )
+    .await;
     commit_each(&client, &["CREATE TABLE u (k INT PRIMARY KEY)", "INSERT INTO u VALUES (1)"]).await;
-    run(&client, "BEGIN; CREATE SUBSCRIPTION in_block FROM u; INSERT INTO u VALUES (2); COMMIT").await;
+    run(&client, "BEGIN; CREATE SUBSCRIPTION in_block FROM u; INSERT INTO u VALUES (2); COMMIT")
+        .await;
     server.kill_hard();
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     commit_each(&client, &["DELETE FROM t WHERE k = 1", "VACUUM FULL"]).await;
-    assert_eq!(changes(&client, "s", "begin()").await, ["1 Insert", "2 Insert", "3 Insert", "1 Delete"]);
-    assert_eq!(changes(&client, "later", "begin()").await, ["1 Delete"], "not what is retained for another");
+    assert_eq!(
+        changes(&client, "s", "begin()").await,
+        ["1 Insert", "2 Insert", "3 Insert", "1 Delete"]
+    );
+    assert_eq!(
+        changes(&client, "later", "begin()").await,
+        ["1 Delete"],
+        "not what is retained for another"
+    );
     assert_eq!(changes(&client, "of_view", "begin()").await, ["6 UpdateDelete", "5 UpdateInsert"]);
     assert_eq!(changes(&client, "in_block", "begin()").await, ["2 Insert"]);
-    assert_eq!(changes(&client, "in_block", "1000").await, ["2 Insert"], "a time before the subscription");
+    assert_eq!(
+        changes(&client, "in_block", "1000").await,
+        ["2 Insert"],
+        "a time before the subscription"
+    );
 }
 
 #[tokio::test]
@@ -68,11 +99,24 @@ async fn a_cursor_ends_when_its_relation_is_rebuilt_or_dropped() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     commit_each(&client, &["CREATE TABLE t (k INT)", "CREATE SUBSCRIPTION s FROM t"]).await;
-    for (since, statement) in [("now()", "ALTER TABLE t ALTER k TYPE TEXT"), ("last", "DROP TABLE t CASCADE")] {
-        commit_each(&client, &[&format!("DECLARE c SUBSCRIPTION CURSOR FOR s SINCE {since}"), "INSERT INTO t VALUES (1)"]).await;
+    for (since, statement) in
+        [("now()", "ALTER TABLE t ALTER k TYPE TEXT"), ("last", "DROP TABLE t CASCADE")]
+    {
+        commit_each(
+            &client,
+            &[
+                &format!("DECLARE c SUBSCRIPTION CURSOR FOR s SINCE {since}"),
+                "INSERT INTO t VALUES (1)",
+            ],
+        )
+        .await;
         assert_eq!(fetch(&client, "FETCH ALL FROM c").await, ["1 Insert"]);
         run(&client, statement).await;
-        assert_eq!(refused(&client, "FETCH 1 FROM c WITH (timeout = '8s')").await.0, "42P01", "{statement}");
+        assert_eq!(
+            refused(&client, "FETCH 1 FROM c WITH (timeout = '8s')").await.0,
+            "42P01",
+            "{statement}"
+        );
         run(&client, "CLOSE c").await;
     }
 }
@@ -81,11 +125,19 @@ async fn a_cursor_ends_when_its_relation_is_rebuilt_or_dropped() {
 async fn a_cursor_resumes_from_a_timestamp_right_after_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
-    commit_each(&server.connect().await, &["CREATE TABLE t (k INT)", "CREATE SUBSCRIPTION s FROM t"]).await;
+    commit_each(
+        &server.connect().await,
+        &["CREATE TABLE t (k INT)", "CREATE SUBSCRIPTION s FROM t"],
+    )
+    .await;
     server.kill_hard();
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    commit_each(&client, &["INSERT INTO t VALUES (1)", "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE begin()"]).await;
+    commit_each(
+        &client,
+        &["INSERT INTO t VALUES (1)", "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE begin()"],
+    )
+    .await;
     let timestamp = rows(&client, "FETCH 1 FROM c").await[0][2].clone();
     assert!(changes(&client, "s", &timestamp).await.is_empty());
     run(&client, "INSERT INTO t VALUES (2)").await;
@@ -97,13 +149,26 @@ async fn a_cursor_begins_at_a_time_after_the_last_commit() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY)", "CREATE SUBSCRIPTION s FROM t", "INSERT INTO t VALUES (1)"]).await;
+    commit_each(
+        &client,
+        &[
+            "CREATE TABLE t (k INT PRIMARY KEY)",
+            "CREATE SUBSCRIPTION s FROM t",
+            "INSERT INTO t VALUES (1)",
+        ],
+    )
+    .await;
     tokio::time::sleep(Duration::from_millis(20)).await;
     let now: u64 = value(&client, NOW_MS).await.parse().expect("a number");
     run(&client, &format!("DECLARE c SUBSCRIPTION CURSOR FOR s SINCE {}", now - 5)).await;
     run(&client, "INSERT INTO t VALUES (2)").await;
     assert_eq!(fetch(&client, "FETCH ALL FROM c").await, ["2 Insert"]);
-    assert_eq!(refused(&client, &format!("DECLARE d SUBSCRIPTION CURSOR FOR s SINCE {}", now + 3_600_000)).await.0, "22023");
+    assert_eq!(
+        refused(&client, &format!("DECLARE d SUBSCRIPTION CURSOR FOR s SINCE {}", now + 3_600_000))
+            .await
+            .0,
+        "22023"
+    );
 }
 
 #[tokio::test]
@@ -111,18 +176,32 @@ async fn a_commit_without_changes_does_not_hold_back_the_backlog() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY)", "CREATE MATERIALIZED VIEW v AS SELECT k FROM t WHERE k > 0"]).await;
+    commit_each(
+        &client,
+        &[
+            "CREATE TABLE t (k INT PRIMARY KEY)",
+            "CREATE MATERIALIZED VIEW v AS SELECT k FROM t WHERE k > 0",
+        ],
+    )
+    .await;
     run(&client, "CREATE SUBSCRIPTION s FROM v").await;
     let newest = "SELECT durable_epoch FROM eddy_catalog.freshness WHERE name = 'v'";
     let first = value(&client, newest).await;
-    commit_each(&client, &["INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)", "INSERT INTO t VALUES (-1)"]).await;
+    commit_each(
+        &client,
+        &["INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)", "INSERT INTO t VALUES (-1)"],
+    )
+    .await;
     let last = value(&client, newest).await;
     let bounded = fetch(&client, &format!("SUBSCRIBE v AS OF {first} UP TO {last}")).await;
     assert_eq!(bounded.len(), 2);
     for timeout in ["WITH (timeout = '1s')", ""] {
         let client = server.connect().await;
         run(&client, "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE begin()").await;
-        assert_eq!(fetch(&client, &format!("FETCH 100 FROM c {timeout}")).await, ["1 Insert", "2 Insert"]);
+        assert_eq!(
+            fetch(&client, &format!("FETCH 100 FROM c {timeout}")).await,
+            ["1 Insert", "2 Insert"]
+        );
         assert!(fetch(&client, &format!("FETCH 100 FROM c {timeout}")).await.is_empty());
     }
 }
@@ -133,9 +212,17 @@ async fn large_commits_survive_timeouts_reconnects_and_compactions() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY, v TEXT)", "CREATE SUBSCRIPTION s FROM t"]).await;
+    commit_each(
+        &client,
+        &["CREATE TABLE t (k INT PRIMARY KEY, v TEXT)", "CREATE SUBSCRIPTION s FROM t"],
+    )
+    .await;
     run(&client, "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last").await;
-    run(&client, &format!("INSERT INTO t SELECT k, md5(k::text) FROM generate_series(1, {ROWS}) k")).await;
+    run(
+        &client,
+        &format!("INSERT INTO t SELECT k, md5(k::text) FROM generate_series(1, {ROWS}) k"),
+    )
+    .await;
     run(&client, "DELETE FROM t").await;
 
     // The timeout grows until a FETCH has time to end: those before it are cancelled with rows in hand.
@@ -146,7 +233,9 @@ async fn large_commits_survive_timeouts_reconnects_and_compactions() {
         run_with_retries(&reader, &format!("SET statement_timeout = {timeout_ms}")).await;
         match try_fetch(&reader, "FETCH ALL FROM timed").await {
             Ok(all) => break all,
-            Err(error) => assert_eq!(error.code(), Some(&SqlState::QUERY_CANCELED), "{}", error_text(&error)),
+            Err(error) => {
+                assert_eq!(error.code(), Some(&SqlState::QUERY_CANCELED), "{}", error_text(&error))
+            }
         }
         timeout_ms += timeout_ms / 4 + 1;
     };
@@ -156,7 +245,11 @@ async fn large_commits_survive_timeouts_reconnects_and_compactions() {
     let mut resumed = Vec::new();
     for count in [1, 4096, 20_000, 5903, 7, ROWS] {
         resumed.extend(fetch(&client, &format!("FETCH {count} FROM c")).await);
-        commit_each(&client, &["CLOSE c", "VACUUM FULL", "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last"]).await;
+        commit_each(
+            &client,
+            &["CLOSE c", "VACUUM FULL", "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last"],
+        )
+        .await;
     }
     assert!(resumed == all, "{} of {} rows", resumed.len(), all.len());
 }
@@ -166,10 +259,28 @@ async fn a_slow_cursor_goes_on_inside_a_commit_that_left_the_shared_buffer() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY, v TEXT)", "CREATE SUBSCRIPTION s FROM t"]).await;
-    commit_each(&client, &["DECLARE slow SUBSCRIPTION CURSOR FOR s", "INSERT INTO t SELECT generate_series(1, 5000)"]).await;
+    commit_each(
+        &client,
+        &["CREATE TABLE t (k INT PRIMARY KEY, v TEXT)", "CREATE SUBSCRIPTION s FROM t"],
+    )
+    .await;
+    commit_each(
+        &client,
+        &[
+            "DECLARE slow SUBSCRIPTION CURSOR FOR s",
+            "INSERT INTO t SELECT generate_series(1, 5000)",
+        ],
+    )
+    .await;
     let mut fetched = fetch(&client, "FETCH 1 FROM slow").await;
-    commit_each(&client, &["DECLARE fast SUBSCRIPTION CURSOR FOR s", "INSERT INTO t VALUES (0, repeat('x', 5000000))"]).await;
+    commit_each(
+        &client,
+        &[
+            "DECLARE fast SUBSCRIPTION CURSOR FOR s",
+            "INSERT INTO t VALUES (0, repeat('x', 5000000))",
+        ],
+    )
+    .await;
     assert_eq!(fetch(&client, "FETCH ALL FROM fast").await.len(), 1);
     fetched.extend(fetch(&client, "FETCH ALL FROM slow").await);
     assert_eq!((fetched.len(), fetched.iter().collect::<BTreeSet<_>>().len()), (5001, 5001));
@@ -180,17 +291,40 @@ async fn a_cursor_keeps_its_columns_and_fails_rather_than_skip() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY, a TEXT, b TEXT)", "CREATE SUBSCRIPTION s FROM t"]).await;
-    commit_each(&client, &["DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last", "ALTER TABLE t ADD COLUMN c TEXT"]).await;
+    commit_each(
+        &client,
+        &["CREATE TABLE t (k INT PRIMARY KEY, a TEXT, b TEXT)", "CREATE SUBSCRIPTION s FROM t"],
+    )
+    .await;
+    commit_each(
+        &client,
+        &["DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last", "ALTER TABLE t ADD COLUMN c TEXT"],
+    )
+    .await;
     run(&client, "INSERT INTO t VALUES (1, 'a', 'b', 'c')").await;
     assert_eq!(fetch(&client, "FETCH ALL FROM c").await, ["1 a b Insert"]);
     commit_each(&client, &["CLOSE c", "ALTER TABLE t ALTER COLUMN k TYPE TEXT"]).await;
-    assert_eq!(refused(&client, "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last").await.0, "72000", "the table was rewritten");
+    assert_eq!(
+        refused(&client, "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last").await.0,
+        "72000",
+        "the table was rewritten"
+    );
     run(&client, "DELETE FROM t").await;
     assert_eq!(changes(&client, "s", "begin()").await, ["1 a b c Delete"]);
 
-    commit_each(&client, &["DROP SUBSCRIPTION s", "DECLARE d CURSOR FOR SUBSCRIBE t WITH (SNAPSHOT = false)"]).await;
-    commit_each(&client, &["ALTER TABLE t DROP COLUMN a, ADD COLUMN d TEXT", "INSERT INTO t VALUES (2, 'b', 'c', 'd')"]).await;
+    commit_each(
+        &client,
+        &["DROP SUBSCRIPTION s", "DECLARE d CURSOR FOR SUBSCRIBE t WITH (SNAPSHOT = false)"],
+    )
+    .await;
+    commit_each(
+        &client,
+        &[
+            "ALTER TABLE t DROP COLUMN a, ADD COLUMN d TEXT",
+            "INSERT INTO t VALUES (2, 'b', 'c', 'd')",
+        ],
+    )
+    .await;
     assert_eq!(rows(&client, "FETCH ALL FROM d").await[0][1..], ["1", "2", "NULL", "b", "c"]);
 }
 
@@ -213,8 +347,14 @@ impl Database {
         match self {
             Database::Standalone(server) => *server = Some(TestServer::start(dir)),
             Database::Cluster(cluster, nodes) => {
-                for (node, (name, roles)) in nodes.iter_mut().zip(NODES).filter(|(node, _)| node.is_none()) {
-                    *node = if roles == "meta" { cluster.start_metas().pop() } else { Some(cluster.start(name, roles)) };
+                for (node, (name, roles)) in
+                    nodes.iter_mut().zip(NODES).filter(|(node, _)| node.is_none())
+                {
+                    *node = if roles == "meta" {
+                        cluster.start_metas().pop()
+                    } else {
+                        Some(cluster.start(name, roles))
+                    };
                 }
             }
         }
@@ -230,7 +370,9 @@ impl Database {
     async fn connect(&self, frontend: usize) -> Client {
         match self {
             Database::Standalone(server) => server.as_ref().expect("it runs").connect().await,
-            Database::Cluster(_, nodes) => cluster::connect(nodes[3 + frontend].as_ref().expect("it runs")).await,
+            Database::Cluster(_, nodes) => {
+                cluster::connect(nodes[3 + frontend].as_ref().expect("it runs")).await
+            }
         }
     }
 }
@@ -259,7 +401,8 @@ impl Model {
                 None => self.table.remove(&k),
             };
             match (old.filter(|v| *v >= 0), new.filter(|v| *v >= 0)) {
-                (Some(old), Some(new)) => changes.extend([format!("{k} {old} UpdateDelete"), format!("{k} {new} UpdateInsert")]),
+                (Some(old), Some(new)) => changes
+                    .extend([format!("{k} {old} UpdateDelete"), format!("{k} {new} UpdateInsert")]),
                 (Some(old), None) => changes.extend([format!("{k} {old} Delete")]),
                 (None, Some(new)) => changes.extend([format!("{k} {new} Insert")]),
                 (None, None) => {}
@@ -268,7 +411,9 @@ impl Model {
         self.pending.extend(Some(changes).filter(|changes| !changes.is_empty()));
         match new {
             Some(v) => {
-                format!("INSERT INTO t SELECT k, {v} FROM generate_series({low}, {high}) k ON CONFLICT (k) DO UPDATE SET v = excluded.v")
+                format!(
+                    "INSERT INTO t SELECT k, {v} FROM generate_series({low}, {high}) k ON CONFLICT (k) DO UPDATE SET v = excluded.v"
+                )
             }
             None => format!("DELETE FROM t WHERE k BETWEEN {low} AND {high}"),
         }
@@ -287,7 +432,11 @@ impl Model {
     fn receive(&mut self, row: String) {
         let place = self.place.unwrap_or_else(|| {
             let place = self.log.iter().position(|known| *known == row).unwrap_or(self.log.len());
-            assert!(self.stored.contains(&place), "resumed at {place} with {row}, not at one of {:?}", self.stored);
+            assert!(
+                self.stored.contains(&place),
+                "resumed at {place} with {row}, not at one of {:?}",
+                self.stored
+            );
             place
         });
         self.place = Some(place + 1);
@@ -295,15 +444,31 @@ impl Model {
             return assert_eq!(row, *known, "an unacknowledged row comes again");
         }
         let commit = self.pending.front_mut().unwrap_or_else(|| panic!("{row} is no change"));
-        assert!(commit.remove(&row), "{row} is not among the next changes, such as {:?}", commit.first());
+        assert!(
+            commit.remove(&row),
+            "{row} is not among the next changes, such as {:?}",
+            commit.first()
+        );
         self.pending.retain(|commit| !commit.is_empty());
         self.log.push(row);
     }
 
     /// Takes the outcome of a FETCH. Gives the number of its rows, if it succeeded.
-    fn fetched(&mut self, outcome: Result<Vec<String>, tokio_postgres::Error>, is_killed: bool) -> Option<usize> {
+    fn fetched(
+        &mut self,
+        outcome: Result<Vec<String>, tokio_postgres::Error>,
+        is_killed: bool,
+    ) -> Option<usize> {
         self.acknowledge(outcome.is_ok());
-        let rows = outcome.inspect_err(|e| assert!(is_killed || e.code() == Some(&SqlState::QUERY_CANCELED), "{}", error_text(e))).ok()?;
+        let rows = outcome
+            .inspect_err(|e| {
+                assert!(
+                    is_killed || e.code() == Some(&SqlState::QUERY_CANCELED),
+                    "{}",
+                    error_text(e)
+                )
+            })
+            .ok()?;
         let count = rows.len();
         rows.into_iter().for_each(|row| self.receive(row));
         Some(count)
@@ -316,7 +481,14 @@ async fn check_model(mut database: Database, dir: &Path, seed: u64, steps: i32) 
     database.start_missing(dir);
     let mut writer = database.connect(0).await;
     run(&writer, "CREATE TABLE t (k INT PRIMARY KEY, v INT)").await;
-    commit_each(&writer, &["CREATE MATERIALIZED VIEW shown AS SELECT * FROM t WHERE v >= 0", "CREATE SUBSCRIPTION s FROM shown"]).await;
+    commit_each(
+        &writer,
+        &[
+            "CREATE MATERIALIZED VIEW shown AS SELECT * FROM t WHERE v >= 0",
+            "CREATE SUBSCRIPTION s FROM shown",
+        ],
+    )
+    .await;
     let declare = "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last";
     let mut frontend = 0;
     let mut reader = database.connect(frontend).await;
@@ -363,7 +535,9 @@ async fn check_model(mut database: Database, dir: &Path, seed: u64, steps: i32) 
                 model.fetched(try_fetch(&reader, &timed).await, false);
                 run_with_retries(&reader, "RESET statement_timeout").await;
             }
-            80..83 if matches!(database, Database::Standalone(_)) => run(&writer, "VACUUM FULL").await,
+            80..83 if matches!(database, Database::Standalone(_)) => {
+                run(&writer, "VACUUM FULL").await
+            }
             80..83 => {}
             83..90 => model.acknowledge(reader.batch_execute("CLOSE c").await.is_ok()),
             90..96 => {}
@@ -387,10 +561,19 @@ async fn check_model(mut database: Database, dir: &Path, seed: u64, steps: i32) 
     }
     run_with_retries(&writer, &model.commit(0, 0, Some(steps + 1))).await;
     while model.place != Some(model.total()) {
-        let got = model.fetched(try_fetch(&reader, "FETCH ALL FROM c WITH (timeout = '30s')").await, false);
-        assert_ne!(got, Some(0), "changes are missing: {:?}", model.pending.front().and_then(BTreeSet::first));
+        let got = model
+            .fetched(try_fetch(&reader, "FETCH ALL FROM c WITH (timeout = '30s')").await, false);
+        assert_ne!(
+            got,
+            Some(0),
+            "changes are missing: {:?}",
+            model.pending.front().and_then(BTreeSet::first)
+        );
     }
-    assert!(changes(&writer, "s", "begin()").await == model.log, "another cursor gets the same changes");
+    assert!(
+        changes(&writer, "s", "begin()").await == model.log,
+        "another cursor gets the same changes"
+    );
 }
 
 fn seeds() -> std::ops::Range<u64> {
@@ -412,7 +595,10 @@ async fn each_change_comes_once_and_in_order() {
 async fn each_change_comes_once_and_in_order_on_a_cluster() {
     for seed in seeds() {
         let dir = tempfile::tempdir().expect("a directory");
-        let database = Database::Cluster(TestCluster::new(dir.path(), 1), NODES.iter().map(|_| None).collect());
+        let database = Database::Cluster(
+            TestCluster::new(dir.path(), 1),
+            NODES.iter().map(|_| None).collect(),
+        );
         check_model(database, dir.path(), seed, 150).await;
     }
 }

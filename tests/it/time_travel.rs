@@ -17,10 +17,24 @@ async fn moment(client: &Client) -> String {
 async fn check(client: &Client, moments: &[(String, &str, &str)]) {
     for (moment, table, view) in moments {
         let at = format!("FOR SYSTEM_TIME AS OF '{moment}'");
-        let shown = |from: &str| format!("SELECT coalesce(string_agg(a || '=' || b, ' ' ORDER BY a), '') FROM {from}");
-        assert_eq!(value(client, &shown(&format!("(SELECT id AS a, v AS b FROM t {at}) x"))).await, *table, "table at {moment}");
-        assert_eq!(value(client, &shown(&format!("(SELECT v AS a, n AS b FROM m {at}) x"))).await, *view, "view at {moment}");
-        assert_eq!(value(client, &shown(&format!("(SELECT v AS a, n AS b FROM plain {at}) x"))).await, *view, "plain view at {moment}");
+        let shown = |from: &str| {
+            format!("SELECT coalesce(string_agg(a || '=' || b, ' ' ORDER BY a), '') FROM {from}")
+        };
+        assert_eq!(
+            value(client, &shown(&format!("(SELECT id AS a, v AS b FROM t {at}) x"))).await,
+            *table,
+            "table at {moment}"
+        );
+        assert_eq!(
+            value(client, &shown(&format!("(SELECT v AS a, n AS b FROM m {at}) x"))).await,
+            *view,
+            "view at {moment}"
+        );
+        assert_eq!(
+            value(client, &shown(&format!("(SELECT v AS a, n AS b FROM plain {at}) x"))).await,
+            *view,
+            "plain view at {moment}"
+        );
     }
 }
 
@@ -58,7 +72,9 @@ async fn tables_and_views_are_read_as_they_were() {
     run(&client, &format!("INSERT INTO t SELECT * FROM t FOR SYSTEM_TIME AS OF '{first}'")).await;
     run(&client, "UPDATE t SET v = 11 WHERE id = 3").await;
     moments.push((moment(&client).await, "1=10 2=20 3=11", "10=1 11=1 20=1"));
-    let changed = format!("SELECT t.id, old.v, t.v FROM t JOIN t FOR SYSTEM_TIME AS OF '{first}' AS old USING (id) WHERE t.v <> old.v");
+    let changed = format!(
+        "SELECT t.id, old.v, t.v FROM t JOIN t FOR SYSTEM_TIME AS OF '{first}' AS old USING (id) WHERE t.v <> old.v"
+    );
     assert_eq!(rows(&client, &changed).await, [["3", "10", "11"]]);
 
     run(&client, "ALTER TABLE t ADD COLUMN w int DEFAULT 7").await;
@@ -74,11 +90,26 @@ async fn tables_and_views_are_read_as_they_were() {
     run(&client, "COMMIT").await;
     run(&client, "VACUUM FULL").await;
     for (moment, sums) in [(uncommitted, "21,"), (moment(&client).await, "21,25")] {
-        assert_eq!(value(&client, &format!("SELECT concat(sum(w), ',', sum(y)) FROM t FOR SYSTEM_TIME AS OF '{moment}'")).await, sums);
+        assert_eq!(
+            value(
+                &client,
+                &format!(
+                    "SELECT concat(sum(w), ',', sum(y)) FROM t FOR SYSTEM_TIME AS OF '{moment}'"
+                )
+            )
+            .await,
+            sums
+        );
     }
 
-    for now in ["now()", "INTERVAL '0 seconds'", "now() - INTERVAL '0 seconds'", "9000000000000000000"] {
-        assert_eq!(value(&client, &format!("SELECT count(*) FROM t FOR SYSTEM_TIME AS OF {now}")).await, "3", "{now}");
+    for now in
+        ["now()", "INTERVAL '0 seconds'", "now() - INTERVAL '0 seconds'", "9000000000000000000"]
+    {
+        assert_eq!(
+            value(&client, &format!("SELECT count(*) FROM t FOR SYSTEM_TIME AS OF {now}")).await,
+            "3",
+            "{now}"
+        );
     }
     for (moment, code) in [
         (format!("'{before}'"), "72000"),
@@ -88,13 +119,24 @@ async fn tables_and_views_are_read_as_they_were() {
         ("'long ago'".into(), "22007"),
         ("id".into(), "42703"),
     ] {
-        assert_eq!(refused(&client, &format!("SELECT * FROM t FOR SYSTEM_TIME AS OF {moment}")).await.0, code, "{moment}");
+        assert_eq!(
+            refused(&client, &format!("SELECT * FROM t FOR SYSTEM_TIME AS OF {moment}")).await.0,
+            code,
+            "{moment}"
+        );
     }
-    let view = format!("CREATE MATERIALIZED VIEW x AS SELECT * FROM t FOR SYSTEM_TIME AS OF '{first}'");
+    let view =
+        format!("CREATE MATERIALIZED VIEW x AS SELECT * FROM t FOR SYSTEM_TIME AS OF '{first}'");
     assert_eq!(refused(&client, &view).await.0, "0A000");
-    assert_eq!(refused(&client, "SELECT * FROM pg_class FOR SYSTEM_TIME AS OF now()").await.0, "0A000");
+    assert_eq!(
+        refused(&client, "SELECT * FROM pg_class FOR SYSTEM_TIME AS OF now()").await.0,
+        "0A000"
+    );
     // The clause's keywords are not reserved.
-    assert_eq!(value(&client, "SELECT count(at.id) + count(before.id) FROM t at, t before").await, "18");
+    assert_eq!(
+        value(&client, "SELECT count(at.id) + count(before.id) FROM t at, t before").await,
+        "18"
+    );
 }
 
 #[tokio::test]
@@ -105,8 +147,12 @@ async fn time_travel_needs_retention() {
     run(&client, "CREATE TABLE t (id int PRIMARY KEY)").await;
     run(&client, "INSERT INTO t VALUES (1)").await;
     let first = moment(&client).await;
-    assert_eq!(value(&client, &format!("SELECT count(*) FROM t FOR SYSTEM_TIME AS OF '{first}'")).await, "1");
+    assert_eq!(
+        value(&client, &format!("SELECT count(*) FROM t FOR SYSTEM_TIME AS OF '{first}'")).await,
+        "1"
+    );
     run(&client, "INSERT INTO t VALUES (2)").await;
-    let (code, message) = refused(&client, &format!("SELECT * FROM t FOR SYSTEM_TIME AS OF '{first}'")).await;
+    let (code, message) =
+        refused(&client, &format!("SELECT * FROM t FOR SYSTEM_TIME AS OF '{first}'")).await;
     assert_eq!(code, "72000", "{message}");
 }

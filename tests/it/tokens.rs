@@ -7,7 +7,8 @@ use std::time::Duration;
 /// Status and body of a query over HTTP with a token.
 async fn with_token(server: &TestServer, token: &str, sql: &str) -> (String, String) {
     let body = serde_json::json!({ "sql": sql }).to_string();
-    let answer = send(server, "/v1/sql", &format!("Authorization: Bearer {token}\r\n"), &body).await;
+    let answer =
+        send(server, "/v1/sql", &format!("Authorization: Bearer {token}\r\n"), &body).await;
     let (head, body) = answer.split_once("\r\n\r\n").expect("a body");
     (head.split(' ').nth(1).expect("a status").to_owned(), body.to_owned())
 }
@@ -35,13 +36,24 @@ async fn tokens_authenticate_as_their_users() {
     assert_eq!(refused(&ann, "DROP TOKEN roots").await.0, "42501");
     let second = value(&root, "CREATE TOKEN second FOR ann VALID UNTIL '2100-01-01'").await;
     let past = value(&root, "CREATE TOKEN past VALID UNTIL '2001-01-01'").await;
-    assert_eq!(rows(&ann, "SELECT name FROM eddy_catalog.tokens ORDER BY 1").await, [["board"], ["second"]]);
-    let days = "SELECT (valid_until - created_at)::text FROM eddy_catalog.tokens WHERE name = 'board'";
+    assert_eq!(
+        rows(&ann, "SELECT name FROM eddy_catalog.tokens ORDER BY 1").await,
+        [["board"], ["second"]]
+    );
+    let days =
+        "SELECT (valid_until - created_at)::text FROM eddy_catalog.tokens WHERE name = 'board'";
     assert_eq!(value(&ann, days).await, "90 days");
     let all = rows(&root, "SELECT * FROM eddy_catalog.tokens ORDER BY name").await;
-    assert_eq!(all.iter().map(|row| row[0].as_str()).collect::<Vec<_>>(), ["board", "past", "roots", "second"]);
+    assert_eq!(
+        all.iter().map(|row| row[0].as_str()).collect::<Vec<_>>(),
+        ["board", "past", "roots", "second"]
+    );
     let shown = format!("{all:?}");
-    assert!([&token, &roots, &second].iter().all(|secret| !shown.contains(secret.as_str())) && shown.contains("2100-01-01"), "{shown}");
+    assert!(
+        [&token, &roots, &second].iter().all(|secret| !shown.contains(secret.as_str()))
+            && shown.contains("2100-01-01"),
+        "{shown}"
+    );
     for wrong in [past.as_str(), "", "eddy_", "eddy_x", &token[1..], &format!("{token}x"), "ann"] {
         assert_eq!(with_token(&server, wrong, "SELECT 1").await.0, "401", "{wrong}");
     }
@@ -82,7 +94,8 @@ async fn users_have_limits() {
         again = login(&server, "ann", "ann").await;
     }
     let ann = again.expect("one has left");
-    for own in ["CONNECTION LIMIT -1", "VALID UNTIL 'infinity'", "PASSWORD 'x' CONNECTION LIMIT 5"] {
+    for own in ["CONNECTION LIMIT -1", "VALID UNTIL 'infinity'", "PASSWORD 'x' CONNECTION LIMIT 5"]
+    {
         assert_eq!(refused(&ann, &format!("ALTER USER ann {own}")).await.0, "42501", "{own}");
     }
     run(&root, "ALTER USER ann CONNECTION LIMIT -1 VALID UNTIL '2001-01-01'").await;
@@ -131,14 +144,35 @@ async fn default_privileges_apply_to_new_objects() {
         ("SELECT * FROM public.hers", false),
         ("SELECT s.f(1)", false),
     ] {
-        let code = bob.simple_query(sql).await.err().and_then(|e| e.code().map(|c| c.code().to_owned()));
+        let code =
+            bob.simple_query(sql).await.err().and_then(|e| e.code().map(|c| c.code().to_owned()));
         assert_eq!(code.as_deref(), (!allowed).then_some("42501"), "{sql}");
     }
     let shown = rows(&root, "SELECT pg_get_userbyid(defaclrole), defaclobjtype, defaclacl FROM pg_default_acl ORDER BY 1, 2").await;
-    assert_eq!(shown, [["ann", "f", "{ann=X/ann}"], ["ann", "r", "{bob=ra/ann}"], ["root", "r", "{root=rawd/root,bob=r/root}"]]);
-    assert_eq!(refused(&bob, "ALTER DEFAULT PRIVILEGES FOR ROLE ann GRANT SELECT ON TABLES TO bob").await.0, "42501");
-    assert_eq!(refused(&root, "ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON TABLES TO bob").await.0, "0LP01");
-    assert_eq!(refused(&root, "ALTER DEFAULT PRIVILEGES IN SCHEMA nowhere GRANT SELECT ON TABLES TO bob").await.0, "3F000");
+    assert_eq!(
+        shown,
+        [
+            ["ann", "f", "{ann=X/ann}"],
+            ["ann", "r", "{bob=ra/ann}"],
+            ["root", "r", "{root=rawd/root,bob=r/root}"]
+        ]
+    );
+    assert_eq!(
+        refused(&bob, "ALTER DEFAULT PRIVILEGES FOR ROLE ann GRANT SELECT ON TABLES TO bob")
+            .await
+            .0,
+        "42501"
+    );
+    assert_eq!(
+        refused(&root, "ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON TABLES TO bob").await.0,
+        "0LP01"
+    );
+    assert_eq!(
+        refused(&root, "ALTER DEFAULT PRIVILEGES IN SCHEMA nowhere GRANT SELECT ON TABLES TO bob")
+            .await
+            .0,
+        "3F000"
+    );
     // Revoking a default privilege, or dropping its role or schema, removes its entry.
     run(&root, "ALTER DEFAULT PRIVILEGES REVOKE ALL ON TABLES FROM bob").await;
     run(&root, "ALTER DEFAULT PRIVILEGES FOR ROLE ann GRANT ALL ON FUNCTIONS TO PUBLIC").await;

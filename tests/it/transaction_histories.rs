@@ -45,8 +45,12 @@ enum Answer {
 async fn ask(client: &Client, sql: &str) -> Answer {
     match client.simple_query(sql).await {
         Ok(messages) => {
-            let row = messages.iter().find_map(|m| if let SimpleQueryMessage::Row(row) = m { Some(row) } else { None });
-            Answer::Rows(row.map_or_else(Vec::new, |r| (0..r.len()).map(|i| r.get(i).unwrap_or_default().to_owned()).collect()))
+            let row = messages
+                .iter()
+                .find_map(|m| if let SimpleQueryMessage::Row(row) = m { Some(row) } else { None });
+            Answer::Rows(row.map_or_else(Vec::new, |r| {
+                (0..r.len()).map(|i| r.get(i).unwrap_or_default().to_owned()).collect()
+            }))
         }
         Err(e) => match e.as_db_error() {
             Some(db) if !db.code().code().starts_with("57P") => {
@@ -65,7 +69,12 @@ fn numbers(list: &str) -> Vec<u64> {
 
 /// Runs one transaction. Returns `None` if the connection is lost.
 async fn block(client: &Client, rng: &mut SmallRng, next: &mut u64) -> (RecordedTransaction, bool) {
-    let mut block = RecordedTransaction { end: TransactionEnd::RolledBack, appends: Vec::new(), undone: Vec::new(), reads: Vec::new() };
+    let mut block = RecordedTransaction {
+        end: TransactionEnd::RolledBack,
+        appends: Vec::new(),
+        undone: Vec::new(),
+        reads: Vec::new(),
+    };
     let mut sent_commit = false;
     let mut steps = vec!["BEGIN".to_owned()];
     // The statements are chosen in advance; their results affect only the outcome.
@@ -76,7 +85,10 @@ async fn block(client: &Client, rng: &mut SmallRng, next: &mut u64) -> (Recorded
             0..=5 => {
                 let place = (rng.random_range(1..=2), rng.random_range(0..KEYS));
                 *next += 1;
-                steps.push(format!("UPDATE l{} SET v = v || '{next},' WHERE k = {}", place.0, place.1));
+                steps.push(format!(
+                    "UPDATE l{} SET v = v || '{next},' WHERE k = {}",
+                    place.0, place.1
+                ));
                 block.appends.push((place, *next));
             }
             6 if after_savepoint.is_none() => {
@@ -88,7 +100,11 @@ async fn block(client: &Client, rng: &mut SmallRng, next: &mut u64) -> (Recorded
                 let undone = block.appends.split_off(after_savepoint.unwrap_or_default());
                 block.undone.extend(undone.into_iter().map(|(_, n)| n));
             }
-            _ => steps.push(format!("READ {} {}", rng.random_range(0..KEYS), rng.random_range(0..KEYS))),
+            _ => steps.push(format!(
+                "READ {} {}",
+                rng.random_range(0..KEYS),
+                rng.random_range(0..KEYS)
+            )),
         }
     }
     steps.push(if commits { "COMMIT" } else { "ROLLBACK" }.into());
@@ -98,14 +114,18 @@ async fn block(client: &Client, rng: &mut SmallRng, next: &mut u64) -> (Recorded
             [(1, keys[0]), (2, keys[1])]
         });
         let sql = match read {
-            Some([(_, a), (_, b)]) => format!("SELECT x.v, y.v FROM l1 x, l2 y WHERE x.k = {a} AND y.k = {b}"),
+            Some([(_, a), (_, b)]) => {
+                format!("SELECT x.v, y.v FROM l1 x, l2 y WHERE x.k = {a} AND y.k = {b}")
+            }
             None => step.clone(),
         };
         sent_commit |= step == "COMMIT";
         match ask(client, &sql).await {
             Answer::Rows(row) => {
                 if let Some(places) = read {
-                    block.reads.push(places.into_iter().zip(row.iter().map(|v| numbers(v))).collect());
+                    block
+                        .reads
+                        .push(places.into_iter().zip(row.iter().map(|v| numbers(v))).collect());
                 }
             }
             Answer::Refused => {
@@ -113,7 +133,8 @@ async fn block(client: &Client, rng: &mut SmallRng, next: &mut u64) -> (Recorded
                 return (block, true);
             }
             Answer::Gone => {
-                block.end = if sent_commit { TransactionEnd::Unknown } else { TransactionEnd::RolledBack };
+                block.end =
+                    if sent_commit { TransactionEnd::Unknown } else { TransactionEnd::RolledBack };
                 return (block, false);
             }
         }
@@ -123,12 +144,16 @@ async fn block(client: &Client, rng: &mut SmallRng, next: &mut u64) -> (Recorded
 }
 
 fn check(blocks: &[RecordedTransaction], lists: &BTreeMap<ListId, Vec<u64>>) -> Result<(), String> {
-    let there: BTreeMap<u64, ListId> = lists.iter().flat_map(|(place, list)| list.iter().map(|n| (*n, *place))).collect();
+    let there: BTreeMap<u64, ListId> =
+        lists.iter().flat_map(|(place, list)| list.iter().map(|n| (*n, *place))).collect();
     if there.len() != lists.values().map(Vec::len).sum::<usize>() {
         return Err(format!("an append is there twice: {lists:?}"));
     }
     let unknown = blocks.iter().filter(|b| b.end == TransactionEnd::Unknown);
-    let lost: BTreeSet<u64> = unknown.flat_map(|b| b.appends.iter().map(|(_, n)| *n)).filter(|n| !there.contains_key(n)).collect();
+    let lost: BTreeSet<u64> = unknown
+        .flat_map(|b| b.appends.iter().map(|(_, n)| *n))
+        .filter(|n| !there.contains_key(n))
+        .collect();
     for block in blocks {
         let found = block.appends.iter().filter(|(place, n)| there.get(n) == Some(place)).count();
         let is_right = match block.end {
@@ -139,21 +164,33 @@ fn check(blocks: &[RecordedTransaction], lists: &BTreeMap<ListId, Vec<u64>>) -> 
         if !is_right || block.undone.iter().any(|n| there.contains_key(n)) {
             return Err(format!("{block:?} left {found} of its appends: {lists:?}"));
         }
-        let own: BTreeSet<u64> = block.appends.iter().map(|(_, n)| *n).chain(block.undone.iter().copied()).collect();
+        let own: BTreeSet<u64> =
+            block.appends.iter().map(|(_, n)| *n).chain(block.undone.iter().copied()).collect();
         for read in &block.reads {
             let mut seen = BTreeMap::new();
             for (place, list) in read {
                 // A crash may undo an append that was visible, but neither durable nor acknowledged.
-                let stays = |n: &u64| !own.contains(n) && (there.contains_key(n) || !lost.contains(n));
+                let stays =
+                    |n: &u64| !own.contains(n) && (there.contains_key(n) || !lost.contains(n));
                 let others = list.iter().take_while(|n| stays(n)).count();
-                if list[others..].iter().any(|n| !own.contains(n) && !lost.contains(n)) || !lists[place].starts_with(&list[..others]) {
-                    return Err(format!("{place:?} was read as {list:?} by {block:?}, and ended as {:?}", lists[place]));
+                if list[others..].iter().any(|n| !own.contains(n) && !lost.contains(n))
+                    || !lists[place].starts_with(&list[..others])
+                {
+                    return Err(format!(
+                        "{place:?} was read as {list:?} by {block:?}, and ended as {:?}",
+                        lists[place]
+                    ));
                 }
                 seen.insert(*place, &list[..others]);
             }
             // Another block's appends to both lists are there together.
-            for other in blocks.iter().filter(|b| b.end != TransactionEnd::RolledBack && !std::ptr::eq(*b, block)) {
-                let sees = |(place, n): &(ListId, u64)| seen.get(place).filter(|_| there.contains_key(n)).map(|list| list.contains(n));
+            for other in blocks
+                .iter()
+                .filter(|b| b.end != TransactionEnd::RolledBack && !std::ptr::eq(*b, block))
+            {
+                let sees = |(place, n): &(ListId, u64)| {
+                    seen.get(place).filter(|_| there.contains_key(n)).map(|list| list.contains(n))
+                };
                 let all: BTreeSet<bool> = other.appends.iter().filter_map(sees).collect();
                 if all.len() > 1 {
                     return Err(format!("a part of {other:?} was read: {seen:?}"));
@@ -164,11 +201,18 @@ fn check(blocks: &[RecordedTransaction], lists: &BTreeMap<ListId, Vec<u64>>) -> 
     Ok(())
 }
 
-async fn history(server: &mut Option<TestServer>, dir: &std::path::Path, seed: u64) -> Result<(), String> {
+async fn history(
+    server: &mut Option<TestServer>,
+    dir: &std::path::Path,
+    seed: u64,
+) -> Result<(), String> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let running = server.as_ref().expect("it was started");
     let admin = running.connect().await;
-    for sql in ["CREATE TABLE l1 (k INT PRIMARY KEY, v VARCHAR)", "CREATE TABLE l2 (k INT PRIMARY KEY, v VARCHAR)"] {
+    for sql in [
+        "CREATE TABLE l1 (k INT PRIMARY KEY, v VARCHAR)",
+        "CREATE TABLE l2 (k INT PRIMARY KEY, v VARCHAR)",
+    ] {
         admin.batch_execute(sql).await.map_err(|e| e.to_string())?;
     }
     // Half of them: the tables are in one domain from the start.
@@ -179,11 +223,15 @@ async fn history(server: &mut Option<TestServer>, dir: &std::path::Path, seed: u
     }
     for table in 1..=2 {
         let rows: Vec<String> = (0..KEYS).map(|k| format!("({k}, '')")).collect();
-        admin.batch_execute(&format!("INSERT INTO l{table} VALUES {}", rows.join(", "))).await.map_err(|e| e.to_string())?;
+        admin
+            .batch_execute(&format!("INSERT INTO l{table} VALUES {}", rows.join(", ")))
+            .await
+            .map_err(|e| e.to_string())?;
     }
     let mut sessions = Vec::new();
     for number in 0..rng.random_range(2..=8u64) {
-        let (client, mut rng) = (running.connect().await, SmallRng::seed_from_u64(seed * 100 + number));
+        let (client, mut rng) =
+            (running.connect().await, SmallRng::seed_from_u64(seed * 100 + number));
         sessions.push(tokio::spawn(async move {
             let (mut blocks, mut next) = (Vec::new(), number * 1000);
             for _ in 0..BLOCKS {
@@ -222,7 +270,10 @@ async fn history(server: &mut Option<TestServer>, dir: &std::path::Path, seed: u
             }
         }
     }
-    let drop = format!("{}DROP TABLE l1; DROP TABLE l2", if with_view { "DROP MATERIALIZED VIEW both; " } else { "" });
+    let drop = format!(
+        "{}DROP TABLE l1; DROP TABLE l2",
+        if with_view { "DROP MATERIALIZED VIEW both; " } else { "" }
+    );
     admin.batch_execute(&drop).await.map_err(|e| e.to_string())?;
     check(&blocks, &lists)
 }

@@ -45,9 +45,20 @@ fn relations(number: usize, of: &str, ordered: bool) -> (Vec<String>, Vec<(Strin
     }
     let extremes = if ordered { ", min(v) AS lo, max(v) AS hi" } else { "" };
     let views = vec![
-        (format!("groups{n}"), format!("SELECT v, count(*) AS n, count(DISTINCT v) AS d{extremes} FROM plain{n} GROUP BY v")),
-        (format!("whole{n}"), format!("SELECT count(v) AS n, count(DISTINCT v) AS d{extremes} FROM plain{n}")),
-        (format!("joined{n}"), format!("SELECT a.id, a.v, b.n FROM valued{n} a LEFT JOIN keyed{n} b ON a.v = b.v")),
+        (
+            format!("groups{n}"),
+            format!(
+                "SELECT v, count(*) AS n, count(DISTINCT v) AS d{extremes} FROM plain{n} GROUP BY v"
+            ),
+        ),
+        (
+            format!("whole{n}"),
+            format!("SELECT count(v) AS n, count(DISTINCT v) AS d{extremes} FROM plain{n}"),
+        ),
+        (
+            format!("joined{n}"),
+            format!("SELECT a.id, a.v, b.n FROM valued{n} a LEFT JOIN keyed{n} b ON a.v = b.v"),
+        ),
         (format!("distinct{n}"), format!("SELECT DISTINCT v FROM valued{n}")),
     ];
     let mut all = vec![
@@ -55,7 +66,9 @@ fn relations(number: usize, of: &str, ordered: bool) -> (Vec<String>, Vec<(Strin
         format!("CREATE TABLE keyed{n} (v {of} PRIMARY KEY, n INT)"),
         format!("CREATE TABLE plain{n} (v {of})"),
     ];
-    all.extend(views.iter().map(|(name, query)| format!("CREATE MATERIALIZED VIEW {name} AS {query}")));
+    all.extend(
+        views.iter().map(|(name, query)| format!("CREATE MATERIALIZED VIEW {name} AS {query}")),
+    );
     (all, views)
 }
 
@@ -73,7 +86,8 @@ async fn every_type_survives_everywhere() {
     let mut first = 0;
     for rows_more in [0, 1, 2, 100] {
         for (number, (of, _, value)) in TYPES.iter().enumerate().filter(|_| rows_more > 0) {
-            let series = format!("FROM generate_series({first}, {}) AS s(i)", first + rows_more - 1);
+            let series =
+                format!("FROM generate_series({first}, {}) AS s(i)", first + rows_more - 1);
             let null = first + 100_000;
             run(
                 &client,
@@ -99,7 +113,10 @@ async fn every_type_survives_everywhere() {
         server = TestServer::start(dir.path());
         client = server.connect().await;
         // A job that panics while loading its state is retried, which could hide the panic.
-        assert_eq!(value(&client, "SELECT count(*) FROM eddy_catalog.jobs WHERE reason IS NOT NULL").await, "0");
+        assert_eq!(
+            value(&client, "SELECT count(*) FROM eddy_catalog.jobs WHERE reason IS NOT NULL").await,
+            "0"
+        );
         for (name, view) in &before {
             let mut after = rows(&client, &format!("SELECT * FROM {name}")).await;
             after.sort();

@@ -7,7 +7,10 @@
 use crate::harness::{TestServer, refused, rows, run, standalone, until, value};
 use std::path::{Path, PathBuf};
 
-const VIEWS: [&str; 11] = ["groups", "joined", "ranked", "listed", "texts", "numbers", "times", "arrays", "without", "top", "counted"];
+const VIEWS: [&str; 11] = [
+    "groups", "joined", "ranked", "listed", "texts", "numbers", "times", "arrays", "without",
+    "top", "counted",
+];
 
 pub fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a folder");
@@ -33,7 +36,11 @@ async fn upgrade_from_an_older_version() {
     let mut answers = String::new();
     for view in ["a", "e", "named"].iter().chain(&VIEWS) {
         answers += &format!("-- {view}\n");
-        let mut lines: Vec<String> = rows(&client, &format!("SELECT * FROM \"{view}\"")).await.iter().map(|r| r.join("|")).collect();
+        let mut lines: Vec<String> = rows(&client, &format!("SELECT * FROM \"{view}\""))
+            .await
+            .iter()
+            .map(|r| r.join("|"))
+            .collect();
         lines.sort();
         lines.iter().for_each(|line| answers += &format!("{line}\n"));
     }
@@ -42,12 +49,24 @@ async fn upgrade_from_an_older_version() {
     }
     assert_eq!(answers.lines().count(), expected.lines().count());
 
-    run(&client, "INSERT INTO a SELECT id + 200, t, n, d, ts, tz, b, f, i, l FROM a WHERE id <= 50").await;
-    run(&client, "UPDATE a SET n = n + 1, t = t || 'z' WHERE id % 10 = 0; DELETE FROM a WHERE id % 17 = 0").await;
+    run(
+        &client,
+        "INSERT INTO a SELECT id + 200, t, n, d, ts, tz, b, f, i, l FROM a WHERE id <= 50",
+    )
+    .await;
+    run(
+        &client,
+        "UPDATE a SET n = n + 1, t = t || 'z' WHERE id % 10 = 0; DELETE FROM a WHERE id % 17 = 0",
+    )
+    .await;
     run(&client, "INSERT INTO e SELECT g, 'w' FROM generate_series(1, 30) g; FLUSH").await;
     for view in VIEWS {
         assert!(value(&client, &format!("SELECT count(*) FROM \"{view}\"")).await != "0");
-        assert_eq!(rows(&client, &format!("VERIFY MATERIALIZED VIEW \"{view}\"")).await, Vec::<Vec<String>>::new(), "{view}");
+        assert_eq!(
+            rows(&client, &format!("VERIFY MATERIALIZED VIEW \"{view}\"")).await,
+            Vec::<Vec<String>>::new(),
+            "{view}"
+        );
     }
     server.kill_hard();
 
@@ -70,15 +89,23 @@ fn copy_of(path: &str) -> tempfile::TempDir {
 
 /// Runs a suite's `check.sql` and compares the output as `psql -qAt` prints it.
 async fn check(server: &TestServer, suite: &str, release: &str) {
-    let read = |file: &str| std::fs::read_to_string(golden(suite).join(file)).expect("a file of the suite");
+    let read = |file: &str| {
+        std::fs::read_to_string(golden(suite).join(file)).expect("a file of the suite")
+    };
     let (client, mut output) = (server.connect().await, String::new());
     // Until its reader has reported, a captured table shows as waiting for its snapshot.
-    until(&client, "SELECT name FROM eddy_catalog.cdc_sources WHERE position IS NULL", |rows| rows.is_empty()).await;
+    until(&client, "SELECT name FROM eddy_catalog.cdc_sources WHERE position IS NULL", |rows| {
+        rows.is_empty()
+    })
+    .await;
     for sql in read("check.sql").lines().chain(["VERIFY STORE"]) {
-        output.extend(rows(&client, sql).await.iter().map(|row| row.join("|").replace("NULL", "") + "\n"));
+        output.extend(
+            rows(&client, sql).await.iter().map(|row| row.join("|").replace("NULL", "") + "\n"),
+        );
     }
     assert_eq!(output, read("expected.txt"), "{release}");
-    until(&client, "SELECT DISTINCT status FROM eddy_catalog.jobs", |rows| rows == [["running"]]).await;
+    until(&client, "SELECT DISTINCT status FROM eddy_catalog.jobs", |rows| rows == [["running"]])
+        .await;
 }
 
 #[tokio::test]
@@ -89,7 +116,11 @@ async fn the_data_of_every_release_opens_and_its_views_follow_new_writes() {
         let server = TestServer::start(dir.path());
         let client = server.connect().await;
         run(&client, "VACUUM FULL").await;
-        assert_eq!(rows(&client, "SELECT count(*), sum(free) FROM sales").await, [["3", "4.25"]], "{release}");
+        assert_eq!(
+            rows(&client, "SELECT count(*), sum(free) FROM sales").await,
+            [["3", "4.25"]],
+            "{release}"
+        );
     }
 }
 
@@ -138,7 +169,12 @@ async fn wide_columns_and_automatic_backups_are_stored() {
     check(&TestServer::start(dir.path()), "storage", "codec-18").await;
     let dir = copy_of("storage/codec-18");
     std::fs::remove_dir_all(dir.path().join("meta")).expect("the meta log");
-    check(&TestServer::start_with(dir.path(), &["--restore", "latest"], &[]), "storage", "codec-18").await;
+    check(
+        &TestServer::start_with(dir.path(), &["--restore", "latest"], &[]),
+        "storage",
+        "codec-18",
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -157,14 +193,26 @@ async fn types_that_share_their_storage_are_stored() {
 async fn stored_strings_of_every_layout_are_text() {
     let dir = copy_of("data");
     let server = TestServer::start(dir.path());
-    assert_eq!(rows(&server.connect().await, "SELECT DISTINCT pg_typeof(s) FROM listed").await, [["text"]]);
-    assert_eq!(rows(&server.connect().await, "SELECT count(*) FROM information_schema.columns WHERE data_type = 'json'").await, [["0"]]);
+    assert_eq!(
+        rows(&server.connect().await, "SELECT DISTINCT pg_typeof(s) FROM listed").await,
+        [["text"]]
+    );
+    assert_eq!(
+        rows(
+            &server.connect().await,
+            "SELECT count(*) FROM information_schema.columns WHERE data_type = 'json'"
+        )
+        .await,
+        [["0"]]
+    );
 }
 
 /// The plans of codec 20 keep their own arithmetic and JSON functions.
 #[tokio::test]
 async fn numbers_and_documents_are_stored() {
-    for (suite, release) in [("fixed-scale", "codec-20"), ("extended-types", "codec-21"), ("domains", "codec-22")] {
+    for (suite, release) in
+        [("fixed-scale", "codec-20"), ("extended-types", "codec-21"), ("domains", "codec-22")]
+    {
         let dir = copy_of(&format!("{suite}/{release}"));
         check(&TestServer::start(dir.path()), suite, release).await;
     }
@@ -208,7 +256,11 @@ async fn databases_keep_their_privileges_and_cursors_their_positions() {
         assert_eq!(rows(&client, "FETCH 10 FROM reader").await.len(), unread, "{release}");
         let app = crate::privileges::connect_to(&server, "root", "app").await.expect("connects");
         run(&app, "CREATE TABLE later (k int)").await;
-        assert_eq!(value(&app, "SELECT has_table_privilege('ann', 'later', 'SELECT')").await, "t", "{release}");
+        assert_eq!(
+            value(&app, "SELECT has_table_privilege('ann', 'later', 'SELECT')").await,
+            "t",
+            "{release}"
+        );
     }
 }
 
@@ -217,7 +269,12 @@ async fn the_backups_of_every_release_restore() {
     for release in ["b363a0d-backup", "codec-11"] {
         let dir = tempfile::tempdir().expect("a folder");
         copy(&golden(&format!("releases/{release}/store")), &dir.path().join("store"));
-        check(&TestServer::start_with(dir.path(), &["--restore", "golden"], &[]), "releases", release).await;
+        check(
+            &TestServer::start_with(dir.path(), &["--restore", "golden"], &[]),
+            "releases",
+            release,
+        )
+        .await;
     }
 }
 
@@ -228,9 +285,15 @@ async fn an_upgrade_keeps_offsets_and_repairs_defaults() {
         let dir = copy_of(&format!("views/{release}"));
         let server = TestServer::start(dir.path());
         let client = server.connect().await;
-        until(&client, "SELECT sum(kinds), (SELECT count(*) FROM loaded) FROM sums", |rows| rows == [["8", "8"]]).await;
+        until(&client, "SELECT sum(kinds), (SELECT count(*) FROM loaded) FROM sums", |rows| {
+            rows == [["8", "8"]]
+        })
+        .await;
         check(&server, "views", release).await;
-        assert_eq!(refused(&client, "INSERT INTO users (id, admin) VALUES (3, NULL)").await.0, "23502");
+        assert_eq!(
+            refused(&client, "INSERT INTO users (id, admin) VALUES (3, NULL)").await.0,
+            "23502"
+        );
     }
 }
 
@@ -239,7 +302,9 @@ async fn a_migration_survives_a_crash_at_each_of_its_log_writes() {
     let crashes = (2..=10).map(async |write| {
         let dir = copy_of("releases/7d7718c");
         let mut command = standalone(dir.path());
-        command.args(["--log", "off"]).env("EDDYLINE_FAILPOINTS", format!("meta.before_write=exit({write})"));
+        command
+            .args(["--log", "off"])
+            .env("EDDYLINE_FAILPOINTS", format!("meta.before_write=exit({write})"));
         assert!(!command.status().expect("the binary starts").success());
         check(&TestServer::start(dir.path()), "releases", &format!("crash at write {write}")).await;
     });

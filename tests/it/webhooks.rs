@@ -46,7 +46,11 @@ fn serve(connection: TcpStream, taken: &ReceivedRequests) {
         }
         let mut taken = taken.lock().expect("no panic");
         taken.push((id, String::from_utf8(body).expect("text")));
-        let status = if taken.len().is_multiple_of(3) { "503 Service Unavailable" } else { "204 No Content" };
+        let status = if taken.len().is_multiple_of(3) {
+            "503 Service Unavailable"
+        } else {
+            "204 No Content"
+        };
         drop(taken);
         if write!(reader.get_mut(), "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n").is_err() {
             return;
@@ -67,7 +71,9 @@ async fn rows_go_from_table_to_table_over_http() {
          WITH (connector = 'webhook', signature.algorithm = 'standard-webhooks', signature.secret = SECRET hook)",
     )
     .await;
-    let sink = |name: &str, url: &str, more: &str| format!("CREATE SINK {name} FROM out WITH (connector = 'http', url = '{url}'{more})");
+    let sink = |name: &str, url: &str, more: &str| {
+        format!("CREATE SINK {name} FROM out WITH (connector = 'http', url = '{url}'{more})")
+    };
     let (state, message) = refused(&client, &sink("bad", "ftp://x", "")).await;
     assert!(state == "22023" && message.contains("ftp://x"), "{state} {message}");
     let own = format!("http://{}/v1/webhooks/arrived", server.http);
@@ -77,11 +83,15 @@ async fn rows_go_from_table_to_table_over_http() {
     run(&client, &sink("told", &url, ", 'http.header.x-team' = 'data'")).await;
     run(&client, "INSERT INTO out SELECT i, repeat('é', i) FROM generate_series(1, 30) i").await;
 
-    until(&client, "SELECT count(*), sum(len), max(id) FROM arrived", |r| r == [["30", "465", "30"]]).await;
+    until(&client, "SELECT count(*), sum(len), max(id) FROM arrived", |r| {
+        r == [["30", "465", "30"]]
+    })
+    .await;
     let status = "SELECT name, status, backlog, last_error LIKE '%401%' FROM eddy_catalog.sinks WHERE name = 'unsigned'";
     until(&client, status, |r| r == [["unsigned", "retrying", "30", "t"]]).await;
     // A retry keeps its ID.
-    until(&client, "SELECT backlog FROM eddy_catalog.sinks WHERE name = 'told'", |r| r == [["0"]]).await;
+    until(&client, "SELECT backlog FROM eddy_catalog.sinks WHERE name = 'told'", |r| r == [["0"]])
+        .await;
     let notes = notes.lock().expect("no panic").clone();
     assert!(notes.len() > 30, "some came twice");
     let distinct: BTreeSet<_> = notes.iter().collect();

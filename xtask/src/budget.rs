@@ -42,10 +42,22 @@ fn git(root: &Path, arguments: &[&str]) -> Result<String> {
 
 /// Counts the crates that `cargo build` compiles for the server: ours, build dependencies, and each version of a crate.
 pub(crate) fn check_crates(root: &Path) -> Result<()> {
-    let arguments =
-        ["tree", "--locked", "--package=eddyline", "--edges=normal,build", "--prefix=none", "--color=never", "--target", TARGET];
+    let arguments = [
+        "tree",
+        "--locked",
+        "--package=eddyline",
+        "--edges=normal,build",
+        "--prefix=none",
+        "--color=never",
+        "--target",
+        TARGET,
+    ];
     let tree = output(Command::new(program()).args(arguments).current_dir(root))?;
-    let count = tree.lines().map(|line| line.split(' ').take(2).collect::<Vec<_>>()).collect::<BTreeSet<_>>().len();
+    let count = tree
+        .lines()
+        .map(|line| line.split(' ').take(2).collect::<Vec<_>>())
+        .collect::<BTreeSet<_>>()
+        .len();
     let limit = BuildBudget::read(root)?.crates;
     println!("budget: {count} of {limit} crates");
     ensure!(count <= limit, "the server needs {count} crates, and {FILE} allows {limit}. {REMEDY}");
@@ -62,18 +74,25 @@ pub(crate) fn check_machine_code(root: &Path, libraries: &[PathBuf]) -> Result<(
         sizes.push((kib, library.file_stem().unwrap_or_default().display().to_string()));
     }
     let toolchain = output(Command::new("rustc").arg("-vV").current_dir(root))?;
-    let is_same =
-        [format!("release: {}", budget.rustc), format!("host: {TARGET}")].iter().all(|wanted| toolchain.lines().any(|line| line == wanted));
+    let is_same = [format!("release: {}", budget.rustc), format!("host: {TARGET}")]
+        .iter()
+        .all(|wanted| toolchain.lines().any(|line| line == wanted));
     let margin = if is_same { 0 } else { OTHER_TOOLCHAIN_MARGIN_PERCENT };
     let limit = budget.machine_code_kib * (100 + margin) / 100;
     let total: u64 = sizes.iter().map(|(kib, _)| kib).sum();
     println!("budget: {total} of {limit} KiB of machine code");
     if !is_same {
-        println!("budget: that is {margin} % more than {FILE} allows for rustc {} on {TARGET}", budget.rustc);
+        println!(
+            "budget: that is {margin} % more than {FILE} allows for rustc {} on {TARGET}",
+            budget.rustc
+        );
     }
     sizes.sort_by(|a, b| b.cmp(a));
     let table: String = sizes.iter().map(|(kib, name)| format!("\n{kib:>8} KiB  {name}")).collect();
-    ensure!(total <= limit, "our crates have {total} KiB of machine code, and {FILE} allows {limit}. {REMEDY}{table}");
+    ensure!(
+        total <= limit,
+        "our crates have {total} KiB of machine code, and {FILE} allows {limit}. {REMEDY}{table}"
+    );
     Ok(())
 }
 
@@ -89,13 +108,25 @@ fn code_bytes(sections: &str) -> u64 {
 
 /// A higher figure must come in a commit that changes nothing else and has a body. A source archive has no history to check.
 pub(crate) fn check_raise(root: &Path) -> Result<()> {
-    let Some(committed) = root.join(".git").exists().then(|| BuildBudget::at_commit(root, "HEAD")).flatten() else { return Ok(()) };
-    ensure!(!BuildBudget::read(root)?.exceeds(&committed), "{FILE} is raised and not committed. {REMEDY}");
+    let Some(committed) =
+        root.join(".git").exists().then(|| BuildBudget::at_commit(root, "HEAD")).flatten()
+    else {
+        return Ok(());
+    };
+    ensure!(
+        !BuildBudget::read(root)?.exceeds(&committed),
+        "{FILE} is raised and not committed. {REMEDY}"
+    );
     let commit = git(root, &["log", "-1", "--format=%h", "--", FILE])?;
     let commit = commit.trim();
-    if BuildBudget::at_commit(root, &format!("{commit}^")).is_some_and(|before| committed.exceeds(&before)) {
+    if BuildBudget::at_commit(root, &format!("{commit}^"))
+        .is_some_and(|before| committed.exceeds(&before))
+    {
         let files = git(root, &["diff", "--name-only", &format!("{commit}^"), commit])?;
-        ensure!(files.trim() == FILE, "commit {commit} raises {FILE} and changes other files. {REMEDY}");
+        ensure!(
+            files.trim() == FILE,
+            "commit {commit} raises {FILE} and changes other files. {REMEDY}"
+        );
         let body = git(root, &["log", "-1", "--format=%b", commit])?;
         ensure!(!body.trim().is_empty(), "commit {commit} raises {FILE} and has no body. {REMEDY}");
     }
@@ -113,15 +144,16 @@ mod tests {
 
     #[test]
     fn only_text_sections_count() {
-        let sections =
-            "a.o   (ex libx.rlib):\nsection  size  addr\n.text  3  0\n.text._ZN1f  40  0\n.rodata.x  500  0\n.textual  9  0\nTotal  552";
+        let sections = "a.o   (ex libx.rlib):\nsection  size  addr\n.text  3  0\n.text._ZN1f  40  0\n.rodata.x  500  0\n.textual  9  0\nTotal  552";
         assert_eq!(code_bytes(sections), 43);
     }
 
     #[test]
     fn a_raise_needs_a_commit_of_its_own_with_a_reason() {
         let repository = TestRepository::new();
-        let refusal = || check_raise(repository.path()).err().map(|error| error.to_string()).unwrap_or_default();
+        let refusal = || {
+            check_raise(repository.path()).err().map(|error| error.to_string()).unwrap_or_default()
+        };
         repository.commit(&[(FILE, &figures(5, 100)), ("a", "1")], "Start");
         assert_eq!(refusal(), "");
         repository.write(FILE, &figures(6, 100));
@@ -144,6 +176,11 @@ mod tests {
         repository.write(FILE, &figures(1, 1 << 20));
         check_machine_code(repository.path(), &libraries).unwrap();
         repository.write(FILE, &figures(1, 10));
-        assert!(check_machine_code(repository.path(), &libraries).unwrap_err().to_string().contains("allows 12"));
+        assert!(
+            check_machine_code(repository.path(), &libraries)
+                .unwrap_err()
+                .to_string()
+                .contains("allows 12")
+        );
     }
 }

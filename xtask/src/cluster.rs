@@ -26,8 +26,13 @@ impl Drop for Processes {
 
 /// The name and roles of every process, front ends last: what is said at the end is where clients connect.
 fn plan(count: u16) -> Vec<(String, &'static str)> {
-    let many = |what: &'static str, count: u16| (1..=count).map(move |n| (format!("{what}-{n}"), what));
-    many("meta", count).chain(many("compute", count)).chain(many("compactor", 1)).chain(many("frontend", 2)).collect()
+    let many =
+        |what: &'static str, count: u16| (1..=count).map(move |n| (format!("{what}-{n}"), what));
+    many("meta", count)
+        .chain(many("compute", count))
+        .chain(many("compactor", 1))
+        .chain(many("frontend", 2))
+        .collect()
 }
 
 /// Runs `count` meta nodes, as many compute nodes, a compactor and two front ends. `flags` go to all of them.
@@ -42,13 +47,35 @@ pub fn run(program: &Path, count: u16, flags: &[&str]) -> Result<()> {
     let mut clients = 0;
     for (n, (name, role)) in plan(count).into_iter().enumerate() {
         let mut command = Command::new(program);
-        command.arg(role).args(["--meta", &metas, "--listen", &address(n as u16), "--memory-limit", "1GiB"]);
-        command.arg("--store-url").arg(directory.join("store")).arg("--data-dir").arg(directory.join(&name));
-        let (pg, http) =
-            if role == "frontend" { (CLIENT_PORTS.0 + 10 * clients, CLIENT_PORTS.1 + 10 * clients) } else { (0, HTTP_PORT + n as u16) };
+        command.arg(role).args([
+            "--meta",
+            &metas,
+            "--listen",
+            &address(n as u16),
+            "--memory-limit",
+            "1GiB",
+        ]);
+        command
+            .arg("--store-url")
+            .arg(directory.join("store"))
+            .arg("--data-dir")
+            .arg(directory.join(&name));
+        let (pg, http) = if role == "frontend" {
+            (CLIENT_PORTS.0 + 10 * clients, CLIENT_PORTS.1 + 10 * clients)
+        } else {
+            (0, HTTP_PORT + n as u16)
+        };
         clients += u16::from(role == "frontend");
-        command.args(["--pg-listen", &format!("127.0.0.1:{pg}"), "--http-listen", &format!("127.0.0.1:{http}")]).args(flags);
-        let child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
+        command
+            .args([
+                "--pg-listen",
+                &format!("127.0.0.1:{pg}"),
+                "--http-listen",
+                &format!("127.0.0.1:{http}"),
+            ])
+            .args(flags);
+        let child =
+            command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         processes.0.push((name, child));
     }
     println!("{} processes; data in {}; Ctrl-C ends them", processes.0.len(), directory.display());

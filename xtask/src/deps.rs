@@ -57,7 +57,11 @@ const FEATURE_ONLY: [(&str, &str); 4] = [
 ];
 
 fn metadata(root: &Path) -> Result<Metadata> {
-    let json = crate::output(Command::new(crate::program()).args(["metadata", "--format-version", "1", "--locked"]).current_dir(root))?;
+    let json = crate::output(
+        Command::new(crate::program())
+            .args(["metadata", "--format-version", "1", "--locked"])
+            .current_dir(root),
+    )?;
     serde_json::from_str(&json).context("cannot read cargo's metadata")
 }
 
@@ -66,19 +70,34 @@ pub fn notices(root: &Path) -> Result<String> {
     let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let mut all = String::new();
     for package in metadata(root)?.packages.iter().filter(|package| package.source.is_some()) {
-        all += &format!("{}: {}\n", package.name, package.license.as_deref().unwrap_or("see below"));
-        let folder = Path::new(&package.manifest_path).parent().context("a manifest lies in a folder")?;
+        all +=
+            &format!("{}: {}\n", package.name, package.license.as_deref().unwrap_or("see below"));
+        let folder =
+            Path::new(&package.manifest_path).parent().context("a manifest lies in a folder")?;
         // Bundled C libraries keep theirs one level down.
-        let inner = fs::read_dir(folder)?.flatten().filter_map(|entry| fs::read_dir(entry.path()).ok()).flatten();
+        let inner = fs::read_dir(folder)?
+            .flatten()
+            .filter_map(|entry| fs::read_dir(entry.path()).ok())
+            .flatten();
         for entry in fs::read_dir(folder)?.chain(inner) {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().to_uppercase();
-            if entry.path().is_file() && ["LICEN", "COPYING", "COPYRIGHT", "NOTICE"].iter().any(|start| name.starts_with(start)) {
-                users.entry(String::from_utf8_lossy(&fs::read(entry.path())?).into_owned()).or_default().insert(package.name.clone());
+            if entry.path().is_file()
+                && ["LICEN", "COPYING", "COPYRIGHT", "NOTICE"]
+                    .iter()
+                    .any(|start| name.starts_with(start))
+            {
+                users
+                    .entry(String::from_utf8_lossy(&fs::read(entry.path())?).into_owned())
+                    .or_default()
+                    .insert(package.name.clone());
             }
         }
     }
-    users.insert(fs::read_to_string(root.join("src/serving/system/builtin/COPYRIGHT"))?, ["PostgreSQL".to_owned()].into());
+    users.insert(
+        fs::read_to_string(root.join("src/serving/system/builtin/COPYRIGHT"))?,
+        ["PostgreSQL".to_owned()].into(),
+    );
     for (text, packages) in users {
         all += &format!("\n==== {} ====\n\n{text}", Vec::from_iter(packages).join(", "));
     }
@@ -113,7 +132,10 @@ fn licence(package: &Package, found: &mut Vec<String>) {
         let text = text.trim().trim_matches(|c| c == '(' || c == ')').trim();
         LICENCES.contains(&text)
     };
-    let fine = expression.replace('/', " OR ").split(" AND ").all(|part| part.split(" OR ").any(acceptable));
+    let fine = expression
+        .replace('/', " OR ")
+        .split(" AND ")
+        .all(|part| part.split(" OR ").any(acceptable));
     if !fine {
         found.push(format!("{} has the licence {expression}", package.name));
     }
@@ -121,7 +143,8 @@ fn licence(package: &Package, found: &mut Vec<String>) {
 
 /// A declared dependency whose name occurs nowhere in the crate's sources.
 fn unused(package: &Package, found: &mut Vec<String>) -> Result<()> {
-    let folder = Path::new(&package.manifest_path).parent().context("a manifest lies in a folder")?;
+    let folder =
+        Path::new(&package.manifest_path).parent().context("a manifest lies in a folder")?;
     let mut text = String::new();
     // The root package holds the members' folders: only its own files count.
     let nested = folder.join("src").join("types").join("Cargo.toml").is_file();
@@ -133,8 +156,12 @@ fn unused(package: &Package, found: &mut Vec<String>) -> Result<()> {
         // The package md-5 calls its library md5.
         let declared = dependency.rename.as_ref().unwrap_or(&dependency.name);
         let name = if declared == "md-5" { "md5".to_owned() } else { declared.replace('-', "_") };
-        if !text.contains(&format!("{name}::")) && !text.contains(&format!("use {name}")) && !text.contains(&format!("{name};")) {
-            found.push(format!("{} declares {} and does not use it", package.name, dependency.name));
+        if !text.contains(&format!("{name}::"))
+            && !text.contains(&format!("use {name}"))
+            && !text.contains(&format!("{name};"))
+        {
+            found
+                .push(format!("{} declares {} and does not use it", package.name, dependency.name));
         }
     }
     Ok(())
@@ -145,7 +172,9 @@ fn collect(folder: &Path, skip_members: bool, text: &mut String) -> Result<()> {
         let path = entry?.path();
         if path.is_dir() {
             let member = path.join("Cargo.toml").is_file();
-            if path.file_name().is_some_and(|n| n == "target" || n == ".git") || (skip_members && member) {
+            if path.file_name().is_some_and(|n| n == "target" || n == ".git")
+                || (skip_members && member)
+            {
                 continue;
             }
             collect(&path, skip_members, text)?;

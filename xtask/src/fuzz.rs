@@ -19,15 +19,26 @@ pub(crate) fn run(binary: &Path, root: &Path, seconds: u32, names: &[&str]) -> R
             std::fs::create_dir_all(&corpus)?;
             let log = std::fs::File::create(found.join(format!("{door}.log")))?;
             let mut command = Command::new(binary);
-            command.arg(&corpus).arg(format!("-max_total_time={seconds}")).arg(format!("-artifact_prefix={}/{door}-", found.display()));
+            command
+                .arg(&corpus)
+                .arg(format!("-max_total_time={seconds}"))
+                .arg(format!("-artifact_prefix={}/{door}-", found.display()));
             // The server's own memory is not the fuzzer's business.
-            command.args(["-timeout=60", "-rss_limit_mb=0", "-max_len=2000", "-len_control=0", "-reload=0", "-print_final_stats=1"]);
+            command.args([
+                "-timeout=60",
+                "-rss_limit_mb=0",
+                "-max_len=2000",
+                "-len_control=0",
+                "-reload=0",
+                "-print_final_stats=1",
+            ]);
             let words = root.join("fuzz").join(format!("{door}.dict"));
             if words.exists() {
                 command.arg(format!("-dict={}", words.display()));
             }
             let child = command.env("DOOR", door).stdout(log.try_clone()?).stderr(log).spawn();
-            running.push((door, child.with_context(|| format!("cannot start {}", binary.display()))?));
+            running
+                .push((door, child.with_context(|| format!("cannot start {}", binary.display()))?));
         }
         for (door, mut child) in running {
             let is_well = child.wait()?.success();

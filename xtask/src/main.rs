@@ -67,11 +67,18 @@ fn main() {
         ["test", "--nightly", "--list"] => nightly::list(),
         ["test", "--nightly", parts @ ..] => reported(|report| nightly::run(report, parts)),
         ["dist"] => dist(),
-        ["package", binary] => target_directory().and_then(|target| dist::run(&root(), binary.as_ref(), &target.join("packages"))),
-        ["last-release"] => target_directory().and_then(|target| previous::server(&target)).map(|path| println!("{}", path.display())),
+        ["package", binary] => target_directory()
+            .and_then(|target| dist::run(&root(), binary.as_ref(), &target.join("packages"))),
+        ["last-release"] => target_directory()
+            .and_then(|target| previous::server(&target))
+            .map(|path| println!("{}", path.display())),
         ["bench", names @ ..] => server(Tier::Full).and_then(|binary| bench::run(&binary, names)),
-        ["fuzz", seconds, targets @ ..] if seconds.parse::<u32>().is_ok() => fuzz(seconds.parse().unwrap_or(60), targets),
-        ["dev", count, rest @ ..] if count.parse::<u16>().is_ok() => dev_cluster(count.parse().unwrap_or(1), rest),
+        ["fuzz", seconds, targets @ ..] if seconds.parse::<u32>().is_ok() => {
+            fuzz(seconds.parse().unwrap_or(60), targets)
+        }
+        ["dev", count, rest @ ..] if count.parse::<u16>().is_ok() => {
+            dev_cluster(count.parse().unwrap_or(1), rest)
+        }
         ["dev", rest @ ..] => dev(rest),
         _ => {
             eprintln!("{HELP}");
@@ -86,7 +93,8 @@ fn main() {
 
 /// The workspace's root, as cargo says now: the program may have been built in another one, with the same target directory.
 fn root() -> PathBuf {
-    let manifest = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    let manifest =
+        std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     PathBuf::from(manifest).parent().expect("xtask lies in the workspace").to_owned()
 }
 
@@ -99,7 +107,9 @@ fn cargo_command(args: &[&str], variables: &[(&str, &str)]) -> Command {
     println!("$ cargo {}", args.join(" "));
     let mut command = Command::new(program());
     // Build scripts that watch xtask's own package variables (ring's) would run again after each switch between `cargo xtask` and `cargo`.
-    let own = std::env::vars().map(|(name, _)| name).filter(|n| n.starts_with("CARGO_PKG_") || n.starts_with("CARGO_MANIFEST_"));
+    let own = std::env::vars()
+        .map(|(name, _)| name)
+        .filter(|n| n.starts_with("CARGO_PKG_") || n.starts_with("CARGO_MANIFEST_"));
     for name in own {
         command.env_remove(name);
     }
@@ -148,12 +158,18 @@ fn check(report: &mut RunReport, tier: Tier) -> Result<ServerBuild> {
 
 fn rustdoc(tier: Tier) -> Result<()> {
     let flags = [("RUSTDOCFLAGS", "-Dwarnings -Arustdoc::private_intra_doc_links")];
-    cargo(&["doc", tier.profile_flag(), "--workspace", "--no-deps", "--document-private-items"], &flags)
+    cargo(
+        &["doc", tier.profile_flag(), "--workspace", "--no-deps", "--document-private-items"],
+        &flags,
+    )
 }
 
 fn fix() -> Result<()> {
     cargo(&["fmt", "--all"], &[])?;
-    cargo(&["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"], &[])?;
+    cargo(
+        &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"],
+        &[],
+    )?;
     cargo(&["fmt", "--all"], &[])
 }
 
@@ -180,13 +196,24 @@ fn output(command: &mut Command) -> Result<String> {
 /// Builds the server of a tier and returns its path.
 fn server(tier: Tier) -> Result<PathBuf> {
     cargo(&["build", tier.profile_flag(), "--bin", "eddyline"], &[])?;
-    Ok(target_directory()?.join(if tier == Tier::Dev { "debug/eddyline" } else { "release/eddyline" }))
+    Ok(target_directory()?.join(if tier == Tier::Dev {
+        "debug/eddyline"
+    } else {
+        "release/eddyline"
+    }))
 }
 
 fn target_directory() -> Result<PathBuf> {
-    let json = output(Command::new(program()).args(["metadata", "--format-version", "1", "--no-deps"]).current_dir(root()))?;
+    let json = output(
+        Command::new(program())
+            .args(["metadata", "--format-version", "1", "--no-deps"])
+            .current_dir(root()),
+    )?;
     let metadata: serde_json::Value = serde_json::from_str(&json)?;
-    Ok(metadata["target_directory"].as_str().context("cargo does not tell its target directory")?.into())
+    Ok(metadata["target_directory"]
+        .as_str()
+        .context("cargo does not tell its target directory")?
+        .into())
 }
 
 fn dist() -> Result<()> {
@@ -206,7 +233,16 @@ fn dev(args: &[&str]) -> Result<()> {
 fn fuzz(seconds: u32, targets: &[&str]) -> Result<()> {
     // Dependencies are those of every other build; only the workspace's crates are compiled for the fuzzer.
     let cover = root().join("fuzz/cover").display().to_string();
-    let build = ["build", "--release", "-p", "eddyline-fuzz", "-p", "one-feature-set", "--features", "eddyline-fuzz/run"];
+    let build = [
+        "build",
+        "--release",
+        "-p",
+        "eddyline-fuzz",
+        "-p",
+        "one-feature-set",
+        "--features",
+        "eddyline-fuzz/run",
+    ];
     cargo(&build, &[("RUSTC_WORKSPACE_WRAPPER", &cover)])?;
     fuzz::run(&target_directory()?.join("release/eddyline-fuzz"), &root(), seconds, targets)
 }

@@ -12,11 +12,16 @@ pub(crate) fn run(target: &str, arguments: &[&str]) -> Result<()> {
     match target {
         "build" => incremental(&["build", "-p", "eddyline"], arguments),
         "it" => incremental(&["test", "-p", "eddyline", "--test", "it"], arguments),
-        "py" => run("build", &[]).and_then(|()| suite::pytest(Tier::Dev, &target_directory()?.join("debug/eddyline"), arguments, &[])),
-        _ if tidy::LAYERS.iter().any(|(folder, _)| *folder == target) => {
-            incremental(&["test", "-p", &format!("eddyline-{}", target.replace('_', "-")), "--tests"], arguments)
-        }
-        _ => bail!("unknown target {target}: expected a crate's folder such as sql, or it, py or build"),
+        "py" => run("build", &[]).and_then(|()| {
+            suite::pytest(Tier::Dev, &target_directory()?.join("debug/eddyline"), arguments, &[])
+        }),
+        _ if tidy::LAYERS.iter().any(|(folder, _)| *folder == target) => incremental(
+            &["test", "-p", &format!("eddyline-{}", target.replace('_', "-")), "--tests"],
+            arguments,
+        ),
+        _ => bail!(
+            "unknown target {target}: expected a crate's folder such as sql, or it, py or build"
+        ),
     }
 }
 

@@ -20,7 +20,8 @@ pub(crate) struct RunReport {
 fn children_cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    fields.skip(13).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / TICKS_PER_SECOND
+    fields.skip(13).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>()
+        / TICKS_PER_SECOND
 }
 
 impl RunReport {
@@ -32,13 +33,17 @@ impl RunReport {
         self.last_duration = start.elapsed();
         let minutes = self.last_duration.as_secs_f64() / 60.0;
         let cpu_minutes = (children_cpu_seconds() - cpu_before) / 60.0;
-        self.phases.push(format!("{name:<36}{minutes:>8.1}{cpu_minutes:>13.1}{}", if result.is_ok() { "" } else { "  FAILED" }));
+        self.phases.push(format!(
+            "{name:<36}{minutes:>8.1}{cpu_minutes:>13.1}{}",
+            if result.is_ok() { "" } else { "  FAILED" }
+        ));
         result
     }
 
     /// Takes a test's duration from a status line of nextest.
     pub fn observe(&mut self, line: &str) {
-        if let Some((seconds, test)) = line.trim_start().strip_prefix("PASS [").and_then(|rest| rest.split_once("s]"))
+        if let Some((seconds, test)) =
+            line.trim_start().strip_prefix("PASS [").and_then(|rest| rest.split_once("s]"))
             && let Ok(seconds) = seconds.trim().parse()
         {
             self.tests.push((seconds, test.rsplit(") ").next().unwrap_or(test).trim().to_owned()));
@@ -47,7 +52,11 @@ impl RunReport {
 
     pub fn print(mut self) {
         if !self.skipped.is_empty() {
-            println!("\n{} Rust integration tests were skipped:\n  {}", self.skipped.len(), self.skipped.join("\n  "));
+            println!(
+                "\n{} Rust integration tests were skipped:\n  {}",
+                self.skipped.len(),
+                self.skipped.join("\n  ")
+            );
         }
         if !self.tests.is_empty() {
             println!("\nSlowest Rust tests:");

@@ -17,12 +17,17 @@ pub(crate) const VARIABLE: &str = "XTASK_TEST_BUILD";
 /// The variables that make Cargo call this program.
 pub(crate) fn variables() -> Result<[(&'static str, String); 2]> {
     let this = std::env::current_exe().context("cannot find xtask's own path")?;
-    Ok([("RUSTC_WRAPPER", this.display().to_string()), (VARIABLE, std::env::var("RUSTC_WRAPPER").unwrap_or_default())])
+    Ok([
+        ("RUSTC_WRAPPER", this.display().to_string()),
+        (VARIABLE, std::env::var("RUSTC_WRAPPER").unwrap_or_default()),
+    ])
 }
 
 /// Answers Cargo, which calls `xtask rustc ARGUMENTS ..`. The result is the exit code.
 pub(crate) fn compile(user_wrapper: OsString, command_line: &[String]) -> Result<i32> {
-    let (compiler, arguments) = command_line.split_first().with_context(|| format!("{VARIABLE} is set, which is only for Cargo"))?;
+    let (compiler, arguments) = command_line
+        .split_first()
+        .with_context(|| format!("{VARIABLE} is set, which is only for Cargo"))?;
     if arguments.iter().any(|argument| argument == "--test") {
         return compile_harness(compiler, arguments, &user_wrapper);
     }
@@ -43,12 +48,15 @@ fn compile_harness(compiler: &str, arguments: &[String], user_wrapper: &OsString
         // The last occurrence of a flag counts. Level 0 would otherwise enable debug assertions.
         command.args(["-Copt-level=0", "-Cdebug-assertions=off"]);
     }
-    let status = command.status().context("cannot start clippy-driver: is the component clippy installed?")?;
+    let status = command
+        .status()
+        .context("cannot start clippy-driver: is the component clippy installed?")?;
     if status.success() {
         let executable = executable(arguments).context("Cargo names no output file")?;
         if drops_optimisation {
             // A plain `cargo test --release` lacks the variable, and so compiles the harness again before it runs a benchmark in it.
-            let mut dependencies = fs::File::options().append(true).open(executable.with_extension("d"))?;
+            let mut dependencies =
+                fs::File::options().append(true).open(executable.with_extension("d"))?;
             writeln!(dependencies, "# env-dep:{VARIABLE}={}", user_wrapper.display())?;
         }
         fs::write(stamp(&executable), identity(&executable)?)?;
@@ -70,7 +78,8 @@ fn identity(executable: &Path) -> Result<String> {
 }
 
 fn executable(arguments: &[String]) -> Option<PathBuf> {
-    let name = format!("{}{}", value(arguments, "--crate-name")?, option(arguments, "extra-filename=")?);
+    let name =
+        format!("{}{}", value(arguments, "--crate-name")?, option(arguments, "extra-filename=")?);
     Some(Path::new(value(arguments, "--out-dir")?).join(name))
 }
 

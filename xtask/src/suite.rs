@@ -36,7 +36,11 @@ fn works(words: &[&str]) -> bool {
 
 /// Names what is missing before the long build starts.
 pub(crate) fn prerequisites() -> Result<()> {
-    let mut missing: Vec<&str> = PREREQUISITES.iter().filter(|(words, _)| !works(words)).map(|(_, packages)| *packages).collect();
+    let mut missing: Vec<&str> = PREREQUISITES
+        .iter()
+        .filter(|(words, _)| !works(words))
+        .map(|(_, packages)| *packages)
+        .collect();
     missing.dedup();
     if !missing.is_empty() {
         bail!("the tests need these packages (Debian names): {}", missing.join(" "));
@@ -56,9 +60,17 @@ fn ignored(source: &str) -> impl Iterator<Item = (&str, &str)> {
 fn conditional_tests() -> Result<Vec<(String, String)>> {
     let mut tests = Vec::new();
     for file in tidy::files(&root(), &["tests/it"], "rs")? {
-        let module = file.strip_prefix(root().join("tests/it"))?.with_extension("").display().to_string().replace('/', "::");
+        let module = file
+            .strip_prefix(root().join("tests/it"))?
+            .with_extension("")
+            .display()
+            .to_string()
+            .replace('/', "::");
         let module = module.trim_end_matches("::mod");
-        tests.extend(ignored(&std::fs::read_to_string(&file)?).map(|(name, reason)| (format!("{module}::{name}"), reason.to_owned())));
+        tests.extend(
+            ignored(&std::fs::read_to_string(&file)?)
+                .map(|(name, reason)| (format!("{module}::{name}"), reason.to_owned())),
+        );
     }
     Ok(tests)
 }
@@ -72,7 +84,11 @@ fn holds(condition: &str, tier: Tier) -> bool {
         POSTGRES => {
             tier == Tier::Nightly
                 || std::env::var_os("CI").is_some()
-                || works(&["sh", "-c", "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb || command -v micromamba"])
+                || works(&[
+                    "sh",
+                    "-c",
+                    "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb || command -v micromamba",
+                ])
         }
         _ => false,
     }
@@ -98,21 +114,42 @@ impl RustSelection {
 }
 
 /// Runs the Rust tests and then the Python tests of a tier that is built.
-pub(crate) fn run(report: &mut RunReport, tier: Tier, binary: &Path, variables: &[(&str, &str)]) -> Result<()> {
-    let rust = report.phase("Rust tests", |report| rust_tests(report, tier, &RustSelection::default(), variables));
+pub(crate) fn run(
+    report: &mut RunReport,
+    tier: Tier,
+    binary: &Path,
+    variables: &[(&str, &str)],
+) -> Result<()> {
+    let rust = report.phase("Rust tests", |report| {
+        rust_tests(report, tier, &RustSelection::default(), variables)
+    });
     rust.and(report.phase("Python tests", |_| pytest(tier, binary, &[], variables)))
 }
 
 /// Uses nextest where it is installed, else the built-in runner.
-pub(crate) fn rust_tests(report: &mut RunReport, tier: Tier, selection: &RustSelection, variables: &[(&str, &str)]) -> Result<()> {
+pub(crate) fn rust_tests(
+    report: &mut RunReport,
+    tier: Tier,
+    selection: &RustSelection,
+    variables: &[(&str, &str)],
+) -> Result<()> {
     let conditional = conditional_tests()?.into_iter().filter(|(name, _)| selection.contains(name));
-    let (enabled, skipped): (Vec<_>, Vec<_>) =
-        conditional.partition(|(_, reason)| reason.split(", ").all(|condition| holds(condition, tier)));
+    let (enabled, skipped): (Vec<_>, Vec<_>) = conditional
+        .partition(|(_, reason)| reason.split(", ").all(|condition| holds(condition, tier)));
     report.skipped.extend(skipped.iter().map(|(name, reason)| format!("{name} ({reason})")));
 
-    let has_nextest = Command::new(program()).args(["nextest", "--version"]).output().is_ok_and(|output| output.status.success());
+    let has_nextest = Command::new(program())
+        .args(["nextest", "--version"])
+        .output()
+        .is_ok_and(|output| output.status.success());
     let mut command = match has_nextest {
-        true => vec!["nextest", "run", "--no-tests=pass", "--profile", if tier == Tier::Nightly { NIGHTLY } else { "default" }],
+        true => vec![
+            "nextest",
+            "run",
+            "--no-tests=pass",
+            "--profile",
+            if tier == Tier::Nightly { NIGHTLY } else { "default" },
+        ],
         false => vec!["test"],
     };
     command.extend((tier >= Tier::Full).then_some("--release"));
@@ -120,8 +157,10 @@ pub(crate) fn rust_tests(report: &mut RunReport, tier: Tier, selection: &RustSel
     // Many tests wait for a server, and none of the first tier bounds time.
     let threads = (2 * std::thread::available_parallelism()?.get()).to_string();
     let has_more_threads = tier == Tier::Dev && std::env::var_os(THREADS).is_none();
-    let variables = &[variables, has_more_threads.then_some((THREADS, threads.as_str())).as_slice()].concat();
-    let plain: Vec<&str> = command.iter().copied().chain(["--"]).chain(selection.filters()).collect();
+    let variables =
+        &[variables, has_more_threads.then_some((THREADS, threads.as_str())).as_slice()].concat();
+    let plain: Vec<&str> =
+        command.iter().copied().chain(["--"]).chain(selection.filters()).collect();
     let outcome = run_cargo_tests(report, &plain, variables);
     if enabled.is_empty() {
         return outcome;
@@ -131,9 +170,17 @@ pub(crate) fn rust_tests(report: &mut RunReport, tier: Tier, selection: &RustSel
     outcome.and(run_cargo_tests(report, &command, variables))
 }
 
-fn run_cargo_tests(report: &mut RunReport, arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
+fn run_cargo_tests(
+    report: &mut RunReport,
+    arguments: &[&str],
+    variables: &[(&str, &str)],
+) -> Result<()> {
     let mut command = cargo_command(arguments, variables);
-    let mut runner = command.envs(rustc_wrapper::variables()?).stderr(Stdio::piped()).spawn().context("cannot start cargo")?;
+    let mut runner = command
+        .envs(rustc_wrapper::variables()?)
+        .stderr(Stdio::piped())
+        .spawn()
+        .context("cannot start cargo")?;
     for line in BufReader::new(runner.stderr.take().context("stderr is piped")?).split(b'\n') {
         let line = String::from_utf8_lossy(&line?).into_owned();
         eprintln!("{line}");
@@ -143,14 +190,31 @@ fn run_cargo_tests(report: &mut RunReport, arguments: &[&str], variables: &[(&st
     Ok(())
 }
 
-pub(crate) fn pytest(tier: Tier, binary: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
-    python_runner(&[&["--binary", &binary.display().to_string()], tier.pytest_flags(), arguments].concat(), variables)
+pub(crate) fn pytest(
+    tier: Tier,
+    binary: &Path,
+    arguments: &[&str],
+    variables: &[(&str, &str)],
+) -> Result<()> {
+    python_runner(
+        &[&["--binary", &binary.display().to_string()], tier.pytest_flags(), arguments].concat(),
+        variables,
+    )
 }
 
 pub(crate) fn python_runner(arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
     println!("$ python3 tests/run.py {}", arguments.join(" "));
-    let status = Command::new("python3").arg("tests/run.py").args(arguments).envs(variables.iter().copied()).current_dir(root()).status();
-    ensure!(status.context("cannot start python3")?.success(), "tests/run.py {} failed", arguments.join(" "));
+    let status = Command::new("python3")
+        .arg("tests/run.py")
+        .args(arguments)
+        .envs(variables.iter().copied())
+        .current_dir(root())
+        .status();
+    ensure!(
+        status.context("cannot start python3")?.success(),
+        "tests/run.py {} failed",
+        arguments.join(" ")
+    );
     Ok(())
 }
 
@@ -158,8 +222,7 @@ pub(crate) fn python_runner(arguments: &[&str], variables: &[(&str, &str)]) -> R
 mod tests {
     #[test]
     fn ignored_tests_are_found_with_their_reasons() {
-        let source =
-            "#[test]\nfn a() {}\n#[tokio::test]\n#[ignore = \"nightly\"]\nasync fn b() {}\n#[ignore = \"x, y\"]\n#[test]\nfn c() {}";
+        let source = "#[test]\nfn a() {}\n#[tokio::test]\n#[ignore = \"nightly\"]\nasync fn b() {}\n#[ignore = \"x, y\"]\n#[test]\nfn c() {}";
         assert_eq!(super::ignored(source).collect::<Vec<_>>(), [("b", "nightly"), ("c", "x, y")]);
     }
 }

@@ -49,23 +49,37 @@ pub(crate) struct ServerBuild {
 
 pub(crate) fn run(tier: Tier) -> Result<ServerBuild> {
     let build_tests = || build(&["test", tier.profile_flag(), "--workspace", "--no-run"]);
-    let harnesses = build_tests()?.into_iter().filter(|artifact| artifact.profile.test).filter_map(|artifact| artifact.executable);
-    let unlinted: Vec<PathBuf> = harnesses.filter(|executable| !rustc_wrapper::is_linted(executable)).collect();
+    let harnesses = build_tests()?
+        .into_iter()
+        .filter(|artifact| artifact.profile.test)
+        .filter_map(|artifact| artifact.executable);
+    let unlinted: Vec<PathBuf> =
+        harnesses.filter(|executable| !rustc_wrapper::is_linted(executable)).collect();
     if !unlinted.is_empty() {
         unlinted.iter().try_for_each(std::fs::remove_file)?;
         build_tests()?;
     }
 
     let server = build(&["build", tier.profile_flag(), "--bin", "eddyline"])?;
-    let twice: Vec<&str> = server.iter().filter(|artifact| !artifact.fresh).map(|artifact| artifact.package_id.as_str()).collect();
+    let twice: Vec<&str> = server
+        .iter()
+        .filter(|artifact| !artifact.fresh)
+        .map(|artifact| artifact.package_id.as_str())
+        .collect();
     ensure!(
         twice.is_empty(),
         "these were compiled for the tests and again for the server; either a file changed meanwhile, or a test enables another feature:\n  {}",
         twice.join("\n  ")
     );
-    let binary = server.iter().find_map(|artifact| artifact.executable.clone()).context("Cargo built no server")?;
+    let binary = server
+        .iter()
+        .find_map(|artifact| artifact.executable.clone())
+        .context("Cargo built no server")?;
     let ours = server.into_iter().filter(|artifact| artifact.package_id.starts_with("path+"));
-    let libraries = ours.flat_map(|artifact| artifact.filenames).filter(|file| file.extension().is_some_and(|end| end == "rlib")).collect();
+    let libraries = ours
+        .flat_map(|artifact| artifact.filenames)
+        .filter(|file| file.extension().is_some_and(|end| end == "rlib"))
+        .collect();
     Ok(ServerBuild { binary, libraries })
 }
 

@@ -26,10 +26,25 @@ impl TestRepository {
     pub fn commit(&self, files: &[(&str, &str)], message: &str) {
         files.iter().for_each(|(file, text)| self.write(file, text));
         self.git(&["add", "--all"]);
-        self.git(&["-c", "user.name=test", "-c", "user.email=test@example.com", "commit", "--quiet", "--message", message]);
+        self.git(&[
+            "-c",
+            "user.name=test",
+            "-c",
+            "user.email=test@example.com",
+            "commit",
+            "--quiet",
+            "--message",
+            message,
+        ]);
     }
 
     fn git(&self, arguments: &[&str]) {
-        crate::output(Command::new("git").args(arguments).env("GIT_CONFIG_GLOBAL", "/dev/null").current_dir(self.path())).unwrap();
+        crate::output(
+            Command::new("git")
+                .args(arguments)
+                .env("GIT_CONFIG_GLOBAL", "/dev/null")
+                .current_dir(self.path()),
+        )
+        .unwrap();
     }
 }

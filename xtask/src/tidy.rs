@@ -69,14 +69,21 @@ pub fn check(root: &Path) -> Result<()> {
         for file in files(root, SOURCES, extension)? {
             let lines = fs::read_to_string(&file)?.lines().count();
             if lines > MAX_LINES {
-                found.push(format!("{}: {lines} lines, more than {MAX_LINES}; split it by responsibility", file.display()));
+                found.push(format!(
+                    "{}: {lines} lines, more than {MAX_LINES}; split it by responsibility",
+                    file.display()
+                ));
             }
         }
     }
     for file in files(root, SOURCES, "rs")? {
         for name in exported_types(&fs::read_to_string(&file)?) {
             if let Some(other) = types.insert(name.to_owned(), file.clone()) {
-                found.push(format!("{}: type {name} is also defined in {}", file.display(), other.display()));
+                found.push(format!(
+                    "{}: type {name} is also defined in {}",
+                    file.display(),
+                    other.display()
+                ));
             }
         }
         source_rules(root, &file, &mut found)?;
@@ -98,9 +105,15 @@ pub fn check(root: &Path) -> Result<()> {
 fn exported_types(source: &str) -> impl Iterator<Item = &str> {
     source.lines().filter_map(|line| {
         let line = line.trim_start();
-        let item = line.strip_prefix("pub ").or_else(|| Some(line.strip_prefix("pub(")?.split_once(") ")?.1))?;
-        let rest = ["struct ", "enum ", "trait ", "type ", "union "].iter().find_map(|keyword| item.strip_prefix(keyword))?;
-        rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().filter(|name| !name.is_empty())
+        let item = line
+            .strip_prefix("pub ")
+            .or_else(|| Some(line.strip_prefix("pub(")?.split_once(") ")?.1))?;
+        let rest = ["struct ", "enum ", "trait ", "type ", "union "]
+            .iter()
+            .find_map(|keyword| item.strip_prefix(keyword))?;
+        rest.split(|c: char| !c.is_alphanumeric() && c != '_')
+            .next()
+            .filter(|name| !name.is_empty())
     })
 }
 
@@ -108,21 +121,31 @@ fn layer_law(root: &Path, found: &mut Vec<String>) -> Result<()> {
     let layers: BTreeMap<&str, u32> = LAYERS.iter().copied().collect();
     for (name, layer) in LAYERS {
         let path = root.join("src").join(name).join("Cargo.toml");
-        let manifest: toml::Table = fs::read_to_string(&path).with_context(|| path.display().to_string())?.parse()?;
+        let manifest: toml::Table =
+            fs::read_to_string(&path).with_context(|| path.display().to_string())?.parse()?;
         for section in ["dependencies", "build-dependencies"] {
-            let Some(dependencies) = manifest.get(section).and_then(toml::Value::as_table) else { continue };
+            let Some(dependencies) = manifest.get(section).and_then(toml::Value::as_table) else {
+                continue;
+            };
             for dependency in dependencies.keys() {
                 if let Some(ours) = dependency.strip_prefix("eddyline-") {
                     match layers.get(ours.replace('-', "_").as_str()) {
                         Some(below) if below < layer => {}
-                        Some(below) => found.push(format!("src/{name} (layer {layer}) depends on {ours} (layer {below})")),
-                        None => found.push(format!("src/{name} depends on {ours}, which has no layer")),
+                        Some(below) => found.push(format!(
+                            "src/{name} (layer {layer}) depends on {ours} (layer {below})"
+                        )),
+                        None => {
+                            found.push(format!("src/{name} depends on {ours}, which has no layer"))
+                        }
                     }
                 }
                 if let Some((_, homes)) = HOMES.iter().find(|(d, _)| d == dependency)
                     && !homes.contains(name)
                 {
-                    found.push(format!("src/{name} depends on {dependency}, whose home is {}", homes.join(", ")));
+                    found.push(format!(
+                        "src/{name} depends on {dependency}, whose home is {}",
+                        homes.join(", ")
+                    ));
                 }
             }
         }
@@ -165,10 +188,14 @@ fn source_rules(root: &Path, file: &Path, found: &mut Vec<String>) -> Result<()>
 /// Every metric is described where the registry is.
 fn metrics_have_help(file: &Path, described: &str, found: &mut Vec<String>) -> Result<()> {
     let text = fs::read_to_string(file)?;
-    for part in ["gauge!(\"", "counter!(\"", "histogram!(\""].iter().flat_map(|kind| text.split(kind).skip(1)) {
+    for part in ["gauge!(\"", "counter!(\"", "histogram!(\""]
+        .iter()
+        .flat_map(|kind| text.split(kind).skip(1))
+    {
         let name = part.split('"').next().unwrap_or_default();
         if name.starts_with("eddyline_") && !described.contains(&format!("(\"{name}\", ")) {
-            found.push(format!("{}: {name} is not described in src/env/metrics.rs", file.display()));
+            found
+                .push(format!("{}: {name} is not described in src/env/metrics.rs", file.display()));
         }
     }
     Ok(())
@@ -185,7 +212,10 @@ fn links(root: &Path, document: &Path, found: &mut Vec<String>) -> Result<()> {
             continue;
         }
         if !folder.join(target).exists() {
-            found.push(format!("{}: dead link {target}", document.strip_prefix(root).unwrap_or(document).display()));
+            found.push(format!(
+                "{}: dead link {target}",
+                document.strip_prefix(root).unwrap_or(document).display()
+            ));
         }
     }
     Ok(())
@@ -201,12 +231,19 @@ fn journeys(root: &Path, found: &mut Vec<String>) -> Result<()> {
         let path = root.join(format!("{file}.rs"));
         let function = function.rsplit("::").next().unwrap_or(function);
         let exists = fs::read_to_string(&path).is_ok_and(|source| {
-            [format!("fn {function}("), format!("fn {function}<"), format!("struct {function}"), format!("enum {function}")]
-                .iter()
-                .any(|wanted| source.contains(wanted.as_str()))
+            [
+                format!("fn {function}("),
+                format!("fn {function}<"),
+                format!("struct {function}"),
+                format!("enum {function}"),
+            ]
+            .iter()
+            .any(|wanted| source.contains(wanted.as_str()))
         });
         if !exists {
-            found.push(format!("docs/ARCHITECTURE.md: the journey names {quoted}, which is not there"));
+            found.push(format!(
+                "docs/ARCHITECTURE.md: the journey names {quoted}, which is not there"
+            ));
         }
     }
     if stops < 8 {
@@ -217,12 +254,16 @@ fn journeys(root: &Path, found: &mut Vec<String>) -> Result<()> {
 
 pub(crate) fn files(root: &Path, folders: &[&str], extension: &str) -> Result<Vec<PathBuf>> {
     let mut all = Vec::new();
-    let mut pending: Vec<PathBuf> = folders.iter().map(|f| root.join(f)).filter(|f| f.is_dir()).collect();
+    let mut pending: Vec<PathBuf> =
+        folders.iter().map(|f| root.join(f)).filter(|f| f.is_dir()).collect();
     while let Some(folder) = pending.pop() {
         for entry in fs::read_dir(&folder)? {
             let path = entry?.path();
             if path.is_dir() {
-                if path.file_name().is_none_or(|n| n != "target" && n != "node_modules" && n != ".venv") {
+                if path
+                    .file_name()
+                    .is_none_or(|n| n != "target" && n != "node_modules" && n != ".venv")
+                {
                     pending.push(path);
                 }
             } else if path.extension().is_some_and(|e| e == extension) {
@@ -238,8 +279,7 @@ pub(crate) fn files(root: &Path, folders: &[&str], extension: &str) -> Result<Ve
 mod tests {
     #[test]
     fn types_of_every_public_visibility_are_found() {
-        let source =
-            "pub struct A<T>(T);\nstruct B;\n  pub(in crate::x) enum C {\npub(super) type D = A;\npub struct $name;\npub fn e() {}";
+        let source = "pub struct A<T>(T);\nstruct B;\n  pub(in crate::x) enum C {\npub(super) type D = A;\npub struct $name;\npub fn e() {}";
         assert_eq!(super::exported_types(source).collect::<Vec<_>>(), ["A", "C", "D"]);
     }
 }

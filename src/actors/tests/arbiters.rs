@@ -1,8 +1,12 @@
 //! The engine on arbiters: the same graphs with real threads, failures, fairness and statistics.
 #![allow(clippy::disallowed_methods, reason = "the test starts tasks on its own runtime")]
 
-use super::graphs::{self, AGG_ROWS, AGG_VIEW, JOIN_ROWS, JOIN_VIEW, SOURCE_ROWS, SOURCE_VIEW, TABLE, TABLE_ROWS, kv};
-use super::harness::{self, CommittedVersion, NODE, agg_view, barrier, join_view, read, read_offsets, source_view};
+use super::graphs::{
+    self, AGG_ROWS, AGG_VIEW, JOIN_ROWS, JOIN_VIEW, SOURCE_ROWS, SOURCE_VIEW, TABLE, TABLE_ROWS, kv,
+};
+use super::harness::{
+    self, CommittedVersion, NODE, agg_view, barrier, join_view, read, read_offsets, source_view,
+};
 use crate::credit::{ChannelBudget, ChannelCredits};
 use crate::input::{OpenSource, SourceOpenParams};
 use crate::message::{ChannelMessage, MailboxMessage, ShardAddress};
@@ -12,7 +16,9 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use async_trait::async_trait;
 use eddyline_connect::{SourceBatch, SourceReader};
 use eddyline_env::{clock, spawn};
-use eddyline_protocol::control::{BuildJob, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, ShardPlacement};
+use eddyline_protocol::control::{
+    BuildJob, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, ShardPlacement,
+};
 use eddyline_protocol::{BarrierKind, Job, StoreVersion};
 use eddyline_store::Store;
 use eddyline_types::{Chunk, Epoch, Error, JobId, Result};
@@ -34,13 +40,26 @@ struct ArbiterNode {
 }
 
 impl ArbiterNode {
-    async fn start(open: OpenSource, budget: ChannelBudget, rows: usize, jobs: Vec<Arc<Job>>) -> ArbiterNode {
+    async fn start(
+        open: OpenSource,
+        budget: ChannelBudget,
+        rows: usize,
+        jobs: Vec<Arc<Job>>,
+    ) -> ArbiterNode {
         let store = harness::open_store().await;
         let (tx, events) = mpsc::unbounded_channel();
         let mut config = harness::config(open);
         (config.budget, config.source_rows) = (budget, rows);
         let worker = StreamWorker::start(config, store.clone(), tx).unwrap();
-        let mut node = ArbiterNode { worker, store, events, jobs, committed: CommittedVersion::default(), last: Epoch(0), attempt: 0 };
+        let mut node = ArbiterNode {
+            worker,
+            store,
+            events,
+            jobs,
+            committed: CommittedVersion::default(),
+            last: Epoch(0),
+            attempt: 0,
+        };
         node.build().await.unwrap();
         node
     }
@@ -50,9 +69,16 @@ impl ArbiterNode {
         let jobs = self
             .jobs
             .iter()
-            .map(|j| BuildJob { job: j.clone(), state_epoch: self.committed.epoch, generation: 0, differences: Vec::new() })
+            .map(|j| BuildJob {
+                job: j.clone(),
+                state_epoch: self.committed.epoch,
+                generation: 0,
+                differences: Vec::new(),
+            })
             .collect();
-        self.worker.build(harness::build(self.attempt, jobs, &mut ShardPlacement::new(), &[NODE])).await?;
+        self.worker
+            .build(harness::build(self.attempt, jobs, &mut ShardPlacement::new(), &[NODE]))
+            .await?;
         self.barrier(BarrierKind::Initial).await;
         Ok(())
     }
@@ -84,21 +110,29 @@ impl ArbiterNode {
                     self.committed.commit(&self.store, epoch, &delta);
                     return rows;
                 }
-                ExecutorEvent::Failed { operator, error, .. } | ExecutorEvent::OperatorFailed { operator, error, .. } => {
+                ExecutorEvent::Failed { operator, error, .. }
+                | ExecutorEvent::OperatorFailed { operator, error, .. } => {
                     panic!("{operator}: {error}")
                 }
-                ExecutorEvent::Wake { .. } | ExecutorEvent::Write { .. } | ExecutorEvent::Stalled { .. } => {}
+                ExecutorEvent::Wake { .. }
+                | ExecutorEvent::Write { .. }
+                | ExecutorEvent::Stalled { .. } => {}
             }
         }
     }
 
     async fn event(&mut self) -> ExecutorEvent {
-        clock::timeout(DEADLINE, self.events.recv()).await.expect("an event within the deadline").expect("the worker lives")
+        clock::timeout(DEADLINE, self.events.recv())
+            .await
+            .expect("an event within the deadline")
+            .expect("the worker lives")
     }
 
     async fn stop(self) {
         self.worker.reset(self.ids()).await;
-        clock::timeout(DEADLINE, self.worker.shutdown()).await.expect("the arbiters are joined within the deadline");
+        clock::timeout(DEADLINE, self.worker.shutdown())
+            .await
+            .expect("the arbiters are joined within the deadline");
     }
 }
 
@@ -114,29 +148,41 @@ pub(super) fn all_jobs(parallelism: u32) -> Vec<Arc<Job>> {
 pub(super) fn insert(rows: &[(i64, i64)]) -> DmlChanges {
     let k = Arc::new(Int64Array::from_iter_values(rows.iter().map(|r| r.0))) as ArrayRef;
     let v = Arc::new(Int64Array::from_iter_values(rows.iter().map(|r| r.1))) as ArrayRef;
-    DmlChanges::new(vec![Chunk::append_only(RecordBatch::try_new(kv(), vec![k, v]).unwrap())], vec![])
+    DmlChanges::new(
+        vec![Chunk::append_only(RecordBatch::try_new(kv(), vec![k, v]).unwrap())],
+        vec![],
+    )
 }
 
 #[test]
 fn views_follow_and_survive_a_restart() {
     super::runtime().block_on(async {
         let budget = ChannelBudget { rows: 64, bytes: 1 << 20 };
-        let mut node = ArbiterNode::start(harness::repeating(2000, 3), budget, 4, all_jobs(2)).await;
+        let mut node =
+            ArbiterNode::start(harness::repeating(2000, 3), budget, 4, all_jobs(2)).await;
         let mut read_before_restart = 0;
         for round in 0..6i64 {
             let writer = node.worker.clone();
             let rows: Vec<(i64, i64)> = (0..17).map(|k| (k, k % 3 + round)).collect();
-            let write = spawn::task("statement", async move { writer.write(vec![(TABLE.into(), insert(&rows))]).await });
+            let write = spawn::task("statement", async move {
+                writer.write(vec![(TABLE.into(), insert(&rows))]).await
+            });
             while !matches!(node.event().await, ExecutorEvent::Write { .. }) {}
-            node.barrier(if round % 2 == 0 { BarrierKind::Plain } else { BarrierKind::Checkpoint }).await;
-            assert_eq!(write.await.unwrap().unwrap().epoch, node.last, "the statement is in the epoch that was open");
+            node.barrier(if round % 2 == 0 { BarrierKind::Plain } else { BarrierKind::Checkpoint })
+                .await;
+            assert_eq!(
+                write.await.unwrap().unwrap().epoch,
+                node.last,
+                "the statement is in the epoch that was open"
+            );
             let table = read(&node.store, TABLE_ROWS, node.last).await;
             assert_eq!(table, (0..17).map(|k| (k, vec![k % 3 + round])).collect());
             assert_eq!(read(&node.store, AGG_ROWS, node.last).await, agg_view(&table));
             let source = read(&node.store, SOURCE_ROWS, node.last).await;
             assert_eq!(read(&node.store, JOIN_ROWS, node.last).await, join_view(&table, &source));
             if round == 3 {
-                read_before_restart = read_offsets(&node.store, node.last).await.values().sum::<u64>();
+                read_before_restart =
+                    read_offsets(&node.store, node.last).await.values().sum::<u64>();
                 node.worker.reset(node.ids()).await;
                 node.worker.reset(node.ids()).await;
                 while node.events.try_recv().is_ok() {}
@@ -194,7 +240,8 @@ fn a_failure_is_told_once_and_a_restart_helps() {
                 let reader = FailingSource { good: 3, panics, permit: reader.clone() };
                 async move { Ok(Box::new(reader) as Box<dyn SourceReader>) }.boxed()
             });
-            let mut node = ArbiterNode::start(open, ChannelBudget::default(), 4096, all_jobs(2)).await;
+            let mut node =
+                ArbiterNode::start(open, ChannelBudget::default(), 4096, all_jobs(2)).await;
             permit.add_permits(2);
             let (mut failures, mut last) = (0, None);
             // The first report may take long: a panic writes its backtrace first. A second one would follow at once.
@@ -213,11 +260,17 @@ fn a_failure_is_told_once_and_a_restart_helps() {
             assert!(silent.is_none(), "nothing more of a failed attempt");
             // A statement that waits at a failed table learns that it was not stored.
             let writer = node.worker.clone();
-            let write = spawn::task("statement", async move { writer.write(vec![(TABLE.into(), insert(&[(1, 1)]))]).await });
+            let write = spawn::task("statement", async move {
+                writer.write(vec![(TABLE.into(), insert(&[(1, 1)]))]).await
+            });
             clock::sleep(Duration::from_millis(50)).await;
             node.worker.reset(node.ids()).await;
             let error = write.await.unwrap().unwrap_err();
-            assert_eq!((error.kind(), error.sqlstate().0), (eddyline_types::ErrorKind::Unavailable, "40001"), "it may be run again");
+            assert_eq!(
+                (error.kind(), error.sqlstate().0),
+                (eddyline_types::ErrorKind::Unavailable, "40001"),
+                "it may be run again"
+            );
             node.jobs.retain(|j| j.id == TABLE || j.id == AGG_VIEW);
             node.build().await.unwrap();
             node.barrier(BarrierKind::Checkpoint).await;
@@ -229,11 +282,27 @@ fn a_failure_is_told_once_and_a_restart_helps() {
 #[test]
 fn a_job_whose_build_fails_leaves_nothing() {
     super::runtime().block_on(async {
-        let mut node = ArbiterNode::start(harness::repeating(0, 1), ChannelBudget::default(), 4096, all_jobs(2)).await;
-        let twice = vec![BuildJob { job: graphs::join_job(2), state_epoch: Epoch::ZERO, generation: 0, differences: Vec::new() }];
+        let mut node = ArbiterNode::start(
+            harness::repeating(0, 1),
+            ChannelBudget::default(),
+            4096,
+            all_jobs(2),
+        )
+        .await;
+        let twice = vec![BuildJob {
+            job: graphs::join_job(2),
+            state_epoch: Epoch::ZERO,
+            generation: 0,
+            differences: Vec::new(),
+        }];
         let shards = node.worker.shards().len();
         // The join is there already; its running shards must not be touched by the failed build.
-        assert!(node.worker.build(harness::build(1, twice, &mut ShardPlacement::new(), &[NODE])).await.is_err());
+        assert!(
+            node.worker
+                .build(harness::build(1, twice, &mut ShardPlacement::new(), &[NODE]))
+                .await
+                .is_err()
+        );
         assert_eq!(node.worker.shards().len(), shards);
         node.barrier(BarrierKind::Checkpoint).await;
         node.worker.reset(vec![JOIN_VIEW]).await;
@@ -245,14 +314,25 @@ fn a_job_whose_build_fails_leaves_nothing() {
 #[test]
 fn a_build_that_was_reset_does_not_take_the_writes_of_its_successor() {
     super::runtime().block_on(async {
-        let mut node = ArbiterNode::start(harness::repeating(0, 1), ChannelBudget::default(), 4096, vec![graphs::table_job(2)]).await;
+        let mut node = ArbiterNode::start(
+            harness::repeating(0, 1),
+            ChannelBudget::default(),
+            4096,
+            vec![graphs::table_job(2)],
+        )
+        .await;
         let (worker, mut builds) = (node.worker.clone(), Vec::new());
         let mut version = StoreVersion::newest_format();
         version.id += 1;
         for attempt in [2, 3] {
             worker.reset(node.ids()).await;
             node.attempt = attempt;
-            let jobs = vec![BuildJob { job: node.jobs[0].clone(), state_epoch: Epoch::ZERO, generation: attempt, differences: Vec::new() }];
+            let jobs = vec![BuildJob {
+                job: node.jobs[0].clone(),
+                state_epoch: Epoch::ZERO,
+                generation: attempt,
+                differences: Vec::new(),
+            }];
             let mut request = harness::build(attempt, jobs, &mut ShardPlacement::new(), &[NODE]);
             request.version = version.id;
             let mut build = worker.build(request);
@@ -296,7 +376,8 @@ fn flood(rows: u64, keys: i64) -> OpenSource {
     let chunk = RecordBatch::try_new(kv(), vec![k, v]).unwrap();
     Arc::new(move |_: SourceOpenParams| {
         let chunk = chunk.clone();
-        async move { Ok(Box::new(UnthrottledSource { rows, chunk }) as Box<dyn SourceReader>) }.boxed()
+        async move { Ok(Box::new(UnthrottledSource { rows, chunk }) as Box<dyn SourceReader>) }
+            .boxed()
     })
 }
 
@@ -340,7 +421,11 @@ fn a_hop_with_credits_is_cheap() {
         let receiver = async move {
             let mut rows = 0;
             for _ in 0..MESSAGES {
-                let Some(MailboxMessage::Deliver { message: ChannelMessage::Chunk(chunk, permit), .. }) = messages.recv().await else {
+                let Some(MailboxMessage::Deliver {
+                    message: ChannelMessage::Chunk(chunk, permit),
+                    ..
+                }) = messages.recv().await
+                else {
                     break;
                 };
                 rows += chunk.num_rows() as u64;
@@ -348,13 +433,22 @@ fn a_hop_with_credits_is_cheap() {
             }
             let _ = done.send(rows);
         };
-        let to: Arc<dyn ShardAddress> = ShardActor::start(arbiters.arbiter(0), inbox, receiver.boxed());
-        let batch = RecordBatch::try_from_iter([("k", Arc::new(Int64Array::from_iter_values(0..1024)) as ArrayRef)]).unwrap();
-        let (chunk, credits) = (Chunk::append_only(batch), ChannelCredits::new(ChannelBudget::default()));
+        let to: Arc<dyn ShardAddress> =
+            ShardActor::start(arbiters.arbiter(0), inbox, receiver.boxed());
+        let batch = RecordBatch::try_from_iter([(
+            "k",
+            Arc::new(Int64Array::from_iter_values(0..1024)) as ArrayRef,
+        )])
+        .unwrap();
+        let (chunk, credits) =
+            (Chunk::append_only(batch), ChannelCredits::new(ChannelBudget::default()));
         let sender = async move {
             for _ in 0..MESSAGES {
                 let permit = credits.take(chunk.num_rows(), 8192).await;
-                to.post(MailboxMessage::Deliver { channel: 0, message: ChannelMessage::Chunk(chunk.clone(), permit) });
+                to.post(MailboxMessage::Deliver {
+                    channel: 0,
+                    message: ChannelMessage::Chunk(chunk.clone(), permit),
+                });
             }
         };
         let (nothing, _keep) = mpsc::unbounded_channel();

@@ -9,7 +9,9 @@ use arrow::datatypes::{Decimal128Type, Int64Type};
 use async_trait::async_trait;
 use eddyline_connect::{SourceBatch, SourceReader};
 use eddyline_protocol::control::{BuildJob, BuildRequest, ShardPlacement};
-use eddyline_protocol::{Barrier, BarrierKind, BarrierMutation, Catalog, StoreVersion, VersionDelta};
+use eddyline_protocol::{
+    Barrier, BarrierKind, BarrierMutation, Catalog, StoreVersion, VersionDelta,
+};
 use eddyline_store::{ScanOptions, Store, StoreConfig};
 use eddyline_types::{DomainId, Epoch, NodeId, Result, TableId};
 use futures::{FutureExt, StreamExt};
@@ -43,10 +45,15 @@ impl SourceReader for RepeatingSource {
             return Ok(None);
         }
         let (k, v): (Vec<i64>, Vec<i64>) = (self.next..end).map(source_row).unzip();
-        let columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(k)), Arc::new(Int64Array::from(v))];
+        let columns: Vec<ArrayRef> =
+            vec![Arc::new(Int64Array::from(k)), Arc::new(Int64Array::from(v))];
         let rows = RecordBatch::try_new(graphs::kv(), columns)?;
         self.next = end;
-        Ok(Some(SourceBatch::new(rows, vec![], BTreeMap::from([(self.split.clone(), end.to_string())]))))
+        Ok(Some(SourceBatch::new(
+            rows,
+            vec![],
+            BTreeMap::from([(self.split.clone(), end.to_string())]),
+        )))
     }
 }
 
@@ -87,17 +94,32 @@ pub fn config(open_source: OpenSource) -> WorkerConfig {
 }
 
 /// The build that meta would request: all shards on this node, or spread over several.
-pub fn build(attempt: u64, jobs: Vec<BuildJob>, running: &mut ShardPlacement, nodes: &[NodeId]) -> BuildRequest {
+pub fn build(
+    attempt: u64,
+    jobs: Vec<BuildJob>,
+    running: &mut ShardPlacement,
+    nodes: &[NodeId],
+) -> BuildRequest {
     let nodes = nodes.iter().copied().collect();
-    let places = eddyline_raft_meta::placement::place(&Catalog::default(), &jobs, running, &Default::default(), &nodes);
+    let places = eddyline_raft_meta::placement::place(
+        &Catalog::default(),
+        &jobs,
+        running,
+        &Default::default(),
+        &nodes,
+    );
     running.extend(places.clone());
     BuildRequest { domain: DOMAIN, attempt, jobs, places, version: 0 }
 }
 
 pub async fn open_store() -> Store {
     let objects = eddyline_objects::ObjectStorage::open("memory://").unwrap();
-    let config =
-        StoreConfig { block_size_bytes: 4096, block_cache_bytes: 8 << 20, shared_buffer_bytes: 256 << 20, ..StoreConfig::default() };
+    let config = StoreConfig {
+        block_size_bytes: 4096,
+        block_cache_bytes: 8 << 20,
+        shared_buffer_bytes: 256 << 20,
+        ..StoreConfig::default()
+    };
     Store::open(objects, config, Arc::new(StoreVersion::newest_format())).await.unwrap()
 }
 
@@ -117,7 +139,12 @@ impl CommittedVersion {
     }
 }
 
-pub fn barrier(prev: Epoch, epoch: Epoch, kind: BarrierKind, mutation: Option<BarrierMutation>) -> Barrier {
+pub fn barrier(
+    prev: Epoch,
+    epoch: Epoch,
+    kind: BarrierKind,
+    mutation: Option<BarrierMutation>,
+) -> Barrier {
     Barrier { domain: DOMAIN, epoch, prev, term: 1, kind, mutation: mutation.map(Arc::new) }
 }
 
@@ -130,7 +157,10 @@ pub async fn read(store: &Store, table: TableId, epoch: Epoch) -> BTreeMap<i64, 
         for row in 0..batch.num_rows() {
             let mut values = batch.columns().iter().map(|c| number(c, row));
             let key = values.next().unwrap();
-            assert!(rows.insert(key, values.collect()).is_none(), "key {key} is there twice in table {table}");
+            assert!(
+                rows.insert(key, values.collect()).is_none(),
+                "key {key} is there twice in table {table}"
+            );
         }
     }
     rows
@@ -142,8 +172,12 @@ pub async fn read_offsets(store: &Store, epoch: Epoch) -> BTreeMap<String, u64> 
     let mut scan = store.snapshot().scan(SOURCE_OFFSETS, epoch, ScanOptions::default());
     while let Some(batch) = scan.next().await {
         let batch = batch.unwrap();
-        let (splits, values) = (batch.column(0).as_string::<i32>(), batch.column(1).as_string::<i32>());
-        offsets.extend((0..batch.num_rows()).map(|i| (splits.value(i).to_owned(), values.value(i).parse::<u64>().unwrap())));
+        let (splits, values) =
+            (batch.column(0).as_string::<i32>(), batch.column(1).as_string::<i32>());
+        offsets.extend(
+            (0..batch.num_rows())
+                .map(|i| (splits.value(i).to_owned(), values.value(i).parse::<u64>().unwrap())),
+        );
     }
     offsets
 }
@@ -152,7 +186,9 @@ fn number(column: &ArrayRef, row: usize) -> i64 {
     assert!(column.is_valid(row));
     match column.data_type() {
         arrow::datatypes::DataType::Int64 => column.as_primitive::<Int64Type>().value(row),
-        arrow::datatypes::DataType::Decimal128(_, 0) => column.as_primitive::<Decimal128Type>().value(row) as i64,
+        arrow::datatypes::DataType::Decimal128(_, 0) => {
+            column.as_primitive::<Decimal128Type>().value(row) as i64
+        }
         other => panic!("column of type {other}"),
     }
 }
@@ -180,6 +216,9 @@ pub fn agg_view(table: &BTreeMap<i64, Vec<i64>>) -> BTreeMap<i64, Vec<i64>> {
 }
 
 /// The join of the table with the source view.
-pub fn join_view(table: &BTreeMap<i64, Vec<i64>>, source: &BTreeMap<i64, Vec<i64>>) -> BTreeMap<i64, Vec<i64>> {
+pub fn join_view(
+    table: &BTreeMap<i64, Vec<i64>>,
+    source: &BTreeMap<i64, Vec<i64>>,
+) -> BTreeMap<i64, Vec<i64>> {
     table.iter().filter_map(|(k, v)| source.get(k).map(|s| (*k, vec![v[0], s[0]]))).collect()
 }

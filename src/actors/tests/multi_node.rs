@@ -3,7 +3,9 @@
 
 use super::arbiters::{all_jobs, insert};
 use super::graphs::{AGG_ROWS, JOIN_ROWS, SOURCE_ROWS, TABLE, TABLE_ROWS};
-use super::harness::{self, CommittedVersion, DOMAIN, agg_view, barrier, join_view, read, read_offsets, source_view};
+use super::harness::{
+    self, CommittedVersion, DOMAIN, agg_view, barrier, join_view, read, read_offsets, source_view,
+};
 use crate::exchange::{EXCHANGE, PeerDirectory};
 use crate::worker::StreamWorker;
 use bytes::Bytes;
@@ -36,7 +38,10 @@ impl RpcHandler for NoopHandler {
 
 impl PeerDirectory for StaticDirectory {
     fn peer(&self, node: NodeId) -> Option<RpcPeer> {
-        self.0.lock().get(&node).map(|address| RpcPeer::new(address, Hello::new("test", 0), Arc::new(NoopHandler)))
+        self.0
+            .lock()
+            .get(&node)
+            .map(|address| RpcPeer::new(address, Hello::new("test", 0), Arc::new(NoopHandler)))
     }
 }
 
@@ -48,10 +53,19 @@ impl RpcHandler for ExchangeHandler {
         Box::pin(async move { Err(Error::internal("only streams")) })
     }
 
-    fn stream<'a>(&'a self, method: u32, _: Bytes, stream: &'a mut RpcStream) -> BoxFuture<'a, Result<()>> {
+    fn stream<'a>(
+        &'a self,
+        method: u32,
+        _: Bytes,
+        stream: &'a mut RpcStream,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             assert_eq!(method, EXCHANGE);
-            self.0.get().expect("the worker is there before others know of it").serve_exchange(stream).await
+            self.0
+                .get()
+                .expect("the worker is there before others know of it")
+                .serve_exchange(stream)
+                .await
         })
     }
 }
@@ -81,7 +95,11 @@ impl WorkerCluster {
         let (all, events) = mpsc::unbounded_channel();
         let mut nodes = Vec::new();
         for id in (1..=count).map(NodeId) {
-            let config = StoreConfig { shared_buffer_bytes: 64 << 20, block_cache_bytes: 8 << 20, ..StoreConfig::default() };
+            let config = StoreConfig {
+                shared_buffer_bytes: 64 << 20,
+                block_cache_bytes: 8 << 20,
+                ..StoreConfig::default()
+            };
             let store = Store::open(objects.clone(), config, Arc::default()).await.unwrap();
             let (tx, mut own) = mpsc::unbounded_channel();
             let mut config = harness::config(harness::repeating(400, 7));
@@ -89,7 +107,9 @@ impl WorkerCluster {
             let worker = StreamWorker::start(config, store.clone(), tx).unwrap();
             let served = Arc::new(ExchangeHandler::default());
             served.0.set(worker.clone()).ok().unwrap();
-            let server = RpcServer::start("127.0.0.1:0", Hello::new("test", id.0.into()), served).await.unwrap();
+            let server = RpcServer::start("127.0.0.1:0", Hello::new("test", id.0.into()), served)
+                .await
+                .unwrap();
             addresses.0.lock().insert(id, server.address().to_string());
             let all = all.clone();
             spawn::task("events", async move {
@@ -100,14 +120,24 @@ impl WorkerCluster {
             nodes.push(WorkerNode { id, worker, store, server: Some(server) });
         }
         let committed = nodes.iter().map(|_| CommittedVersion::default()).collect();
-        let mut cluster = WorkerCluster { nodes, events, jobs, places: ShardPlacement::new(), committed, last: Epoch(0), attempt: 0 };
+        let mut cluster = WorkerCluster {
+            nodes,
+            events,
+            jobs,
+            places: ShardPlacement::new(),
+            committed,
+            last: Epoch(0),
+            attempt: 0,
+        };
         cluster.build().await;
         cluster
     }
 
     /// The jobs that have shards on a node.
     fn here(&self, node: NodeId) -> Vec<Arc<Job>> {
-        let is_here = |job: &&Arc<Job>| job.graph.fragments.iter().any(|f| self.places[&f.id].contains(&node));
+        let is_here = |job: &&Arc<Job>| {
+            job.graph.fragments.iter().any(|f| self.places[&f.id].contains(&node))
+        };
         self.jobs.iter().filter(is_here).cloned().collect()
     }
 
@@ -116,7 +146,16 @@ impl WorkerCluster {
         self.places.clear();
         let nodes: Vec<NodeId> = self.nodes.iter().map(|n| n.id).collect();
         let state_epoch = self.committed[0].epoch;
-        let jobs = self.jobs.iter().map(|job| BuildJob { job: job.clone(), state_epoch, generation: 0, differences: Vec::new() }).collect();
+        let jobs = self
+            .jobs
+            .iter()
+            .map(|job| BuildJob {
+                job: job.clone(),
+                state_epoch,
+                generation: 0,
+                differences: Vec::new(),
+            })
+            .collect();
         let build = harness::build(self.attempt, jobs, &mut self.places, &nodes);
         let builds = self.nodes.iter().map(|node| {
             let (mut build, here) = (build.clone(), self.here(node.id));
@@ -140,7 +179,8 @@ impl WorkerCluster {
     async fn barrier(&mut self, kind: BarrierKind) {
         self.inject(kind);
         let all: BTreeSet<NodeId> = self.nodes.iter().map(|n| n.id).collect();
-        let (mut collecting, mut uploading) = (all.clone(), if kind == BarrierKind::Checkpoint { all } else { BTreeSet::new() });
+        let (mut collecting, mut uploading) =
+            (all.clone(), if kind == BarrierKind::Checkpoint { all } else { BTreeSet::new() });
         let mut delta = VersionDelta::default();
         while !collecting.is_empty() || !uploading.is_empty() {
             let event = clock::timeout(DEADLINE, self.events.recv()).await;
@@ -160,19 +200,38 @@ impl WorkerCluster {
                         );
                     }
                 }
-                panic!("{kind:?} {}: {collecting:?} have not passed, {uploading:?} not uploaded", self.last)
+                panic!(
+                    "{kind:?} {}: {collecting:?} have not passed, {uploading:?} not uploaded",
+                    self.last
+                )
             });
             match event.expect("nodes live") {
-                (node, ExecutorEvent::Collected { epoch, .. }) => assert!(epoch == self.last && collecting.remove(&node)),
+                (node, ExecutorEvent::Collected { epoch, .. }) => {
+                    assert!(epoch == self.last && collecting.remove(&node))
+                }
                 (node, ExecutorEvent::Uploaded { delta: part, .. }) => {
                     assert!(uploading.remove(&node));
                     delta.added.extend(part.added);
-                    delta.committed.extend(part.committed.into_iter().filter(|c| !delta.committed.contains(c)).collect::<Vec<_>>());
+                    delta.committed.extend(
+                        part.committed
+                            .into_iter()
+                            .filter(|c| !delta.committed.contains(c))
+                            .collect::<Vec<_>>(),
+                    );
                 }
-                (node, ExecutorEvent::Failed { operator, error, .. } | ExecutorEvent::OperatorFailed { operator, error, .. }) => {
+                (
+                    node,
+                    ExecutorEvent::Failed { operator, error, .. }
+                    | ExecutorEvent::OperatorFailed { operator, error, .. },
+                ) => {
                     panic!("node {node}, {operator}: {error}")
                 }
-                (_, ExecutorEvent::Wake { .. } | ExecutorEvent::Write { .. } | ExecutorEvent::Stalled { .. }) => {}
+                (
+                    _,
+                    ExecutorEvent::Wake { .. }
+                    | ExecutorEvent::Write { .. }
+                    | ExecutorEvent::Stalled { .. },
+                ) => {}
             }
         }
         if kind == BarrierKind::Checkpoint {
@@ -201,8 +260,13 @@ fn spread_jobs_give_what_they_give_on_one_node() {
         for round in 0..12 {
             let rows: Vec<(i64, i64)> = (0..17).map(|k| (k, k % 3 + round)).collect();
             let writer = writer.clone();
-            let write = spawn::task("statement", async move { writer.write(vec![(TABLE.into(), insert(&rows))]).await });
-            while !matches!(clock::timeout(DEADLINE, cluster.events.recv()).await, Some(Some((_, ExecutorEvent::Write { .. })))) {}
+            let write = spawn::task("statement", async move {
+                writer.write(vec![(TABLE.into(), insert(&rows))]).await
+            });
+            while !matches!(
+                clock::timeout(DEADLINE, cluster.events.recv()).await,
+                Some(Some((_, ExecutorEvent::Write { .. })))
+            ) {}
             if round % 3 == 1 {
                 cluster.barrier(BarrierKind::Plain).await;
             }
@@ -211,11 +275,19 @@ fn spread_jobs_give_what_they_give_on_one_node() {
             for node in &cluster.nodes {
                 // What is committed can be read everywhere.
                 let table = read(&node.store, TABLE_ROWS, cluster.last).await;
-                assert_eq!(table, (0..17).map(|k| (k, vec![k % 3 + round])).collect(), "node {}", node.id);
+                assert_eq!(
+                    table,
+                    (0..17).map(|k| (k, vec![k % 3 + round])).collect(),
+                    "node {}",
+                    node.id
+                );
                 assert_eq!(read(&node.store, AGG_ROWS, cluster.last).await, agg_view(&table));
                 let source = read(&node.store, SOURCE_ROWS, cluster.last).await;
                 assert_eq!(source, source_view(&read_offsets(&node.store, cluster.last).await));
-                assert_eq!(read(&node.store, JOIN_ROWS, cluster.last).await, join_view(&table, &source));
+                assert_eq!(
+                    read(&node.store, JOIN_ROWS, cluster.last).await,
+                    join_view(&table, &source)
+                );
             }
             if round % 4 == 3 {
                 cluster.reset().await;
@@ -228,9 +300,16 @@ fn spread_jobs_give_what_they_give_on_one_node() {
         let mut failed = BTreeSet::new();
         while failed.is_empty() {
             if let (node, ExecutorEvent::Failed { operator, error, domain, .. }) =
-                clock::timeout(DEADLINE, cluster.events.recv()).await.expect("a failure in time").expect("nodes live")
+                clock::timeout(DEADLINE, cluster.events.recv())
+                    .await
+                    .expect("a failure in time")
+                    .expect("nodes live")
             {
-                assert_eq!((operator.as_str(), error.kind(), domain), ("Exchange", ErrorKind::Unavailable, DOMAIN), "{error}");
+                assert_eq!(
+                    (operator.as_str(), error.kind(), domain),
+                    ("Exchange", ErrorKind::Unavailable, DOMAIN),
+                    "{error}"
+                );
                 failed.insert(node);
             }
         }

@@ -27,7 +27,11 @@ impl Operator for RepeatOperator {
             match value {
                 13 => return Err(Error::internal("unlucky")),
                 14 => panic!("very unlucky"),
-                15 => cx.errors.push(ErrorRecord { kind: "evaluate".into(), message: "fifteen".into(), ..ErrorRecord::default() }),
+                15 => cx.errors.push(ErrorRecord {
+                    kind: "evaluate".into(),
+                    message: "fifteen".into(),
+                    ..ErrorRecord::default()
+                }),
                 _ => {}
             }
         }
@@ -90,7 +94,8 @@ fn one(value: i64) -> Chunk {
 
 async fn shard_context() -> ShardContext {
     let job = table_job(1);
-    let tables: BTreeMap<_, _> = job.graph.tables.iter().map(|t| (t.id, Arc::new(t.clone()))).collect();
+    let tables: BTreeMap<_, _> =
+        job.graph.tables.iter().map(|t| (t.id, Arc::new(t.clone()))).collect();
     let store = open_store().await;
     job.graph.tables.iter().for_each(|t| store.register(t));
     ShardContext {
@@ -108,7 +113,12 @@ async fn shard_context() -> ShardContext {
 fn chain(times: &[usize]) -> OperatorChain {
     let mut chain = OperatorChain::default();
     for (i, times) in times.iter().enumerate() {
-        chain.add(Box::new(RepeatOperator { times: *times, left: vec![] }), "Repeat", OperatorId(i as u32 + 1), "1");
+        chain.add(
+            Box::new(RepeatOperator { times: *times, left: vec![] }),
+            "Repeat",
+            OperatorId(i as u32 + 1),
+            "1",
+        );
     }
     chain
 }
@@ -133,8 +143,14 @@ fn an_exploding_chain_is_streamed() {
 fn a_barrier_closes_the_levels_in_order() {
     on_runtime(async {
         let (mut chain, mut ctx) = (chain(&[1, 5]), shard_context().await);
-        let barrier =
-            Barrier { domain: DomainId(1), epoch: Epoch(2), prev: Epoch(1), term: 1, kind: BarrierKind::Checkpoint, mutation: None };
+        let barrier = Barrier {
+            domain: DomainId(1),
+            epoch: Epoch(2),
+            prev: Epoch(1),
+            term: 1,
+            kind: BarrierKind::Checkpoint,
+            mutation: None,
+        };
         chain.barrier(&barrier, Vec::new(), &mut ctx).await.unwrap();
         // The first level's row is repeated five times by the second, which then adds its own.
         assert_eq!(get(&ctx.stats.rows_out), 6);
@@ -148,7 +164,11 @@ fn failures_and_panics_name_the_operator_and_its_input() {
             let (mut chain, mut ctx) = (chain(&[1, 1]), shard_context().await);
             let failure = chain.push(0, 0, one(value), &mut ctx).await.unwrap_err();
             assert!(failure.operator.starts_with("Repeat 1\n"), "{}", failure.operator);
-            assert!(failure.operator.contains(&format!("| {value} | {value} |")), "{}", failure.operator);
+            assert!(
+                failure.operator.contains(&format!("| {value} | {value} |")),
+                "{}",
+                failure.operator
+            );
             assert_eq!(failure.error.message(), message);
         }
     });
@@ -158,7 +178,12 @@ fn failures_and_panics_name_the_operator_and_its_input() {
 fn state_is_loaded_in_full_before_anything_else() {
     on_runtime(async {
         let (mut chain, mut ctx) = (OperatorChain::default(), shard_context().await);
-        chain.add(Box::new(LoadingOperator { asked: false, parts: 0, complete: false }), "Loading", OperatorId(1), "1");
+        chain.add(
+            Box::new(LoadingOperator { asked: false, parts: 0, complete: false }),
+            "Loading",
+            OperatorId(1),
+            "1",
+        );
         chain.load(&mut ctx).await.unwrap();
     });
 }
@@ -177,11 +202,17 @@ fn records_are_written_once_and_bounded() {
         assert!(ctx.errors.seal(Epoch(6)).unwrap().is_none(), "sealed records are gone");
         let name: Arc<str> = "Repeat 1".into();
         for i in 0..error_record::MAX_RECORDS_PER_EPOCH + 500 {
-            ctx.errors.take(&name, &mut vec![ErrorRecord { message: i.to_string(), ..ErrorRecord::default() }]);
+            ctx.errors.take(
+                &name,
+                &mut vec![ErrorRecord { message: i.to_string(), ..ErrorRecord::default() }],
+            );
         }
         let write = ctx.errors.seal(Epoch(7)).unwrap().unwrap();
         assert_eq!(write.rows.num_rows(), error_record::MAX_RECORDS_PER_EPOCH + 1);
-        assert!(write.keys.iter().zip(write.keys.iter().skip(1)).all(|(a, b)| a < b), "keys ascend");
+        assert!(
+            write.keys.iter().zip(write.keys.iter().skip(1)).all(|(a, b)| a < b),
+            "keys ascend"
+        );
         let text = arrow::util::pretty::pretty_format_batches(&[write.rows]).unwrap().to_string();
         assert!(text.contains("500 more records"), "what was not kept is told");
     });

@@ -42,7 +42,12 @@ pub struct SimHost {
 }
 
 impl TaskHost for SimHost {
-    fn start(&self, _: u32, inbox: mpsc::UnboundedSender<MailboxMessage>, task: BoxFuture<'static, ()>) -> Arc<dyn ShardAddress> {
+    fn start(
+        &self,
+        _: u32,
+        inbox: mpsc::UnboundedSender<MailboxMessage>,
+        task: BoxFuture<'static, ()>,
+    ) -> Arc<dyn ShardAddress> {
         self.added.lock().push(task);
         Arc::new(DirectAddress(inbox))
     }
@@ -63,7 +68,14 @@ impl TaskHost for SimHost {
 impl SimScheduler {
     pub fn new(seed: u64) -> (SimScheduler, SimHost) {
         let added = Arc::new(Mutex::new(Vec::new()));
-        (SimScheduler { tasks: Vec::new(), added: added.clone(), random: eddyline_env::random::seeded(seed) }, SimHost { added })
+        (
+            SimScheduler {
+                tasks: Vec::new(),
+                added: added.clone(),
+                random: eddyline_env::random::seeded(seed),
+            },
+            SimHost { added },
+        )
     }
 
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -75,10 +87,15 @@ impl SimScheduler {
         for _ in 0..2000 {
             let added: Vec<_> = std::mem::take(&mut *self.added.lock());
             for future in added {
-                let wakeup = Arc::new(SimWaker { is_woken: AtomicBool::new(true), thread: std::thread::current() });
+                let wakeup = Arc::new(SimWaker {
+                    is_woken: AtomicBool::new(true),
+                    thread: std::thread::current(),
+                });
                 self.tasks.push(SimTask { wakeup, future });
             }
-            let woken: Vec<usize> = (0..self.tasks.len()).filter(|i| self.tasks[*i].wakeup.is_woken.load(Ordering::Acquire)).collect();
+            let woken: Vec<usize> = (0..self.tasks.len())
+                .filter(|i| self.tasks[*i].wakeup.is_woken.load(Ordering::Acquire))
+                .collect();
             if woken.is_empty() {
                 std::thread::park_timeout(Duration::from_millis(1));
                 continue;
@@ -97,11 +114,15 @@ impl SimScheduler {
 
     /// Whether a task could run now.
     pub fn is_idle(&self) -> bool {
-        self.added.lock().is_empty() && !self.tasks.iter().any(|t| t.wakeup.is_woken.load(Ordering::Acquire))
+        self.added.lock().is_empty()
+            && !self.tasks.iter().any(|t| t.wakeup.is_woken.load(Ordering::Acquire))
     }
 
     /// Runs everything until the future is done.
-    pub fn block_on<T: Send + 'static>(&mut self, future: impl Future<Output = T> + Send + 'static) -> T {
+    pub fn block_on<T: Send + 'static>(
+        &mut self,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> T {
         let (tx, rx) = std::sync::mpsc::channel();
         self.spawn(async move {
             let _ = tx.send(future.await);

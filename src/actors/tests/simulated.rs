@@ -1,12 +1,19 @@
 //! The whole engine in the deterministic loop: random schedules, statements, barriers, jobs that join and leave, and rollbacks.
 //! At every collected barrier all views equal what a naive model computes.
 
-use super::graphs::{self, AGG_ROWS, AGG_VIEW, JOIN_ROWS, JOIN_VIEW, SOURCE_ROWS, SOURCE_VIEW, TABLE, TABLE_ROWS};
-use super::harness::{self, CommittedVersion, DOMAIN, KEYS, NODE, agg_view, barrier, join_view, read, read_offsets, source_view};
+use super::graphs::{
+    self, AGG_ROWS, AGG_VIEW, JOIN_ROWS, JOIN_VIEW, SOURCE_ROWS, SOURCE_VIEW, TABLE, TABLE_ROWS,
+};
+use super::harness::{
+    self, CommittedVersion, DOMAIN, KEYS, NODE, agg_view, barrier, join_view, read, read_offsets,
+    source_view,
+};
 use super::sim::SimScheduler;
 use crate::shard_registry::ShardRegistry;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
-use eddyline_protocol::control::{BuildJob, DmlChanges, ExecutorEvent, ShardPlacement, WriteReceipt};
+use eddyline_protocol::control::{
+    BuildJob, DmlChanges, ExecutorEvent, ShardPlacement, WriteReceipt,
+};
 use eddyline_protocol::{BarrierKind, BarrierMutation};
 use eddyline_store::Store;
 use eddyline_types::{Chunk, Epoch, JobId, Result};
@@ -88,8 +95,14 @@ impl EngineSimulation {
             AGG_VIEW => graphs::agg_job(self.parallelism, true),
             _ => graphs::join_job(self.parallelism),
         };
-        let is_new = id == AGG_VIEW && self.agg_since.is_none_or(|since| since > self.committed.epoch);
-        BuildJob { job, state_epoch: if is_new { Epoch::ZERO } else { self.committed.epoch }, generation: 0, differences: Vec::new() }
+        let is_new =
+            id == AGG_VIEW && self.agg_since.is_none_or(|since| since > self.committed.epoch);
+        BuildJob {
+            job,
+            state_epoch: if is_new { Epoch::ZERO } else { self.committed.epoch },
+            generation: 0,
+            differences: Vec::new(),
+        }
     }
 
     fn start(&mut self) {
@@ -99,7 +112,10 @@ impl EngineSimulation {
         }
         let jobs = self.jobs.iter().map(|j| self.job(*j)).collect();
         self.places.clear();
-        let (shard_registry, build) = (self.shard_registry.clone(), harness::build(self.attempt, jobs, &mut self.places, &[NODE]));
+        let (shard_registry, build) = (
+            self.shard_registry.clone(),
+            harness::build(self.attempt, jobs, &mut self.places, &[NODE]),
+        );
         self.sim.block_on(async move { shard_registry.build(build).await }).unwrap();
         self.inject(BarrierKind::Initial, None);
     }
@@ -107,7 +123,11 @@ impl EngineSimulation {
     fn inject(&mut self, kind: BarrierKind, mutation: Option<BarrierMutation>) {
         let epoch = Epoch(self.last_epoch.0 + self.random.random_range(1..4));
         self.in_flight.push((epoch, kind));
-        self.shard_registry.inject(self.attempt, self.jobs.clone().into(), barrier(self.last_epoch, epoch, kind, mutation));
+        self.shard_registry.inject(
+            self.attempt,
+            self.jobs.clone().into(),
+            barrier(self.last_epoch, epoch, kind, mutation),
+        );
         self.last_epoch = epoch;
     }
 
@@ -116,7 +136,11 @@ impl EngineSimulation {
         self.sim.block_on(async move { shard_registry.reset(jobs).await });
         // Replies that were sent before the end count, as do their epochs if they were committed.
         self.poll_clients();
-        assert!(self.clients.iter().all(Option::is_none), "seed {}: a statement outlived its table's shards", self.seed);
+        assert!(
+            self.clients.iter().all(Option::is_none),
+            "seed {}: a statement outlived its table's shards",
+            self.seed
+        );
         while self.events.try_recv().is_ok() {}
         self.in_flight.clear();
         self.uploading.clear();
@@ -133,7 +157,10 @@ impl EngineSimulation {
     fn attach(&mut self) {
         let job = self.job(AGG_VIEW);
         let edge = job.job.graph.edges[0].clone();
-        let (shard_registry, build) = (self.shard_registry.clone(), harness::build(self.attempt, vec![job], &mut self.places, &[NODE]));
+        let (shard_registry, build) = (
+            self.shard_registry.clone(),
+            harness::build(self.attempt, vec![job], &mut self.places, &[NODE]),
+        );
         self.sim.block_on(async move { shard_registry.build(build).await }).unwrap();
         self.jobs.push(AGG_VIEW);
         self.jobs.sort();
@@ -145,15 +172,21 @@ impl EngineSimulation {
     fn statement(&mut self, client: usize) {
         let mut statement = KeyChanges::new();
         for _ in 0..self.random.random_range(1..6) {
-            let key = self.random.random_range(0..KEYS) / CLIENTS as i64 * CLIENTS as i64 + client as i64;
+            let key =
+                self.random.random_range(0..KEYS) / CLIENTS as i64 * CLIENTS as i64 + client as i64;
             if !statement.iter().any(|(k, _)| *k == key) {
-                statement.push((key, self.random.random_bool(0.7).then(|| self.random.random_range(0..4))));
+                statement.push((
+                    key,
+                    self.random.random_bool(0.7).then(|| self.random.random_range(0..4)),
+                ));
             }
         }
-        let (puts, removals): (KeyChanges, KeyChanges) = statement.iter().partition(|(_, v)| v.is_some());
+        let (puts, removals): (KeyChanges, KeyChanges) =
+            statement.iter().partition(|(_, v)| v.is_some());
         let chunk = |rows: &KeyChanges, weight: i64| {
             let k = Arc::new(Int64Array::from_iter_values(rows.iter().map(|r| r.0))) as ArrayRef;
-            let v = Arc::new(Int64Array::from_iter_values(rows.iter().map(|r| r.1.unwrap_or(0)))) as ArrayRef;
+            let v = Arc::new(Int64Array::from_iter_values(rows.iter().map(|r| r.1.unwrap_or(0))))
+                as ArrayRef;
             let batch = RecordBatch::try_new(graphs::kv(), vec![k, v]).unwrap();
             Chunk::new(batch, Int64Array::from(vec![weight; rows.len()])).unwrap()
         };
@@ -165,7 +198,10 @@ impl EngineSimulation {
             changes.changes.push(chunk(&removals, -1));
         }
         let shard_registry = self.shard_registry.clone();
-        self.clients[client] = Some((statement, async move { shard_registry.write(vec![(TABLE.into(), changes)]).await }.boxed()));
+        self.clients[client] = Some((
+            statement,
+            async move { shard_registry.write(vec![(TABLE.into(), changes)]).await }.boxed(),
+        ));
     }
 
     fn poll_clients(&mut self) {
@@ -203,10 +239,18 @@ impl EngineSimulation {
             assert_eq!(source, source_view(&offsets), "{what}: the view over the source");
         }
         if self.jobs.contains(&JOIN_VIEW) {
-            assert_eq!(block_on(read(&self.store, JOIN_ROWS, epoch)), join_view(&table, &source), "{what}: the join");
+            assert_eq!(
+                block_on(read(&self.store, JOIN_ROWS, epoch)),
+                join_view(&table, &source),
+                "{what}: the join"
+            );
         }
         if self.agg_complete && self.jobs.contains(&AGG_VIEW) {
-            assert_eq!(block_on(read(&self.store, AGG_ROWS, epoch)), agg_view(&table), "{what}: the aggregate");
+            assert_eq!(
+                block_on(read(&self.store, AGG_ROWS, epoch)),
+                agg_view(&table),
+                "{what}: the aggregate"
+            );
         }
     }
 
@@ -217,7 +261,11 @@ impl EngineSimulation {
                 ExecutorEvent::Collected { domain, attempt, epoch, backfilled, .. } => {
                     assert_eq!((domain, attempt), (DOMAIN, self.attempt));
                     let (expected, kind) = self.in_flight.remove(0);
-                    assert_eq!(epoch, expected, "seed {}: barriers are collected in order", self.seed);
+                    assert_eq!(
+                        epoch, expected,
+                        "seed {}: barriers are collected in order",
+                        self.seed
+                    );
                     if self.agg_since.is_some() {
                         self.agg_complete |= backfilled.contains(&AGG_VIEW);
                     }
@@ -228,17 +276,34 @@ impl EngineSimulation {
                     self.verify(epoch, kind);
                 }
                 ExecutorEvent::Uploaded { epoch, delta, .. } => {
-                    assert_eq!(epoch, self.uploading.remove(0), "seed {}: uploads are answered in order", self.seed);
-                    let tables: Vec<_> = self.jobs.iter().flat_map(|j| self.job(*j).job.graph.tables.clone()).map(|t| t.id).collect();
+                    assert_eq!(
+                        epoch,
+                        self.uploading.remove(0),
+                        "seed {}: uploads are answered in order",
+                        self.seed
+                    );
+                    let tables: Vec<_> = self
+                        .jobs
+                        .iter()
+                        .flat_map(|j| self.job(*j).job.graph.tables.clone())
+                        .map(|t| t.id)
+                        .collect();
                     let named = |t| delta.committed.contains(&(t, epoch));
                     let missing = tables.iter().filter(|t| !named(**t)).count();
-                    assert!(missing == 0 || self.agg_since.is_some(), "seed {}: {missing} tables are not named", self.seed);
+                    assert!(
+                        missing == 0 || self.agg_since.is_some(),
+                        "seed {}: {missing} tables are not named",
+                        self.seed
+                    );
                     self.committed.commit(&self.store, epoch, &delta);
                 }
-                ExecutorEvent::Failed { operator, error, .. } | ExecutorEvent::OperatorFailed { operator, error, .. } => {
+                ExecutorEvent::Failed { operator, error, .. }
+                | ExecutorEvent::OperatorFailed { operator, error, .. } => {
                     panic!("seed {}: {operator} failed: {error}", self.seed)
                 }
-                ExecutorEvent::Wake { .. } | ExecutorEvent::Write { .. } | ExecutorEvent::Stalled { .. } => {}
+                ExecutorEvent::Wake { .. }
+                | ExecutorEvent::Write { .. }
+                | ExecutorEvent::Stalled { .. } => {}
             }
         }
     }
@@ -255,10 +320,15 @@ impl EngineSimulation {
                 }
                 60..90 if self.in_flight.len() < 3 => {
                     let checkpoint = self.random.random_bool(0.4) && self.uploading.len() < 3;
-                    self.inject(if checkpoint { BarrierKind::Checkpoint } else { BarrierKind::Plain }, None);
+                    self.inject(
+                        if checkpoint { BarrierKind::Checkpoint } else { BarrierKind::Plain },
+                        None,
+                    );
                 }
                 90..92 => self.rollback(),
-                92..95 if self.agg_since.is_none() && self.in_flight.is_empty() && step > 200 => self.attach(),
+                92..95 if self.agg_since.is_none() && self.in_flight.is_empty() && step > 200 => {
+                    self.attach()
+                }
                 _ => {
                     if !self.sim.is_idle() {
                         self.sim.step();
@@ -273,7 +343,11 @@ impl EngineSimulation {
             assert!(self.agg_complete, "seed {}: the backfill does not end", self.seed);
         }
         let rows: u64 = block_on(read_offsets(&self.store, self.last_epoch)).values().sum();
-        assert!(rows >= SOURCE_LIMIT, "seed {}: the source was read to its end, not {rows} rows", self.seed);
+        assert!(
+            rows >= SOURCE_LIMIT,
+            "seed {}: the source was read to its end, not {rows} rows",
+            self.seed
+        );
         // The join leaves; the others go on.
         self.settle(Some(BarrierMutation::Drop { jobs: vec![JOIN_VIEW] }));
         assert!(!self.shard_registry.stats().contains_key(&JOIN_VIEW));
@@ -298,10 +372,18 @@ impl EngineSimulation {
             self.jobs.retain(|j| *j != JOIN_VIEW);
         }
         while self.committed.epoch < self.last_epoch {
-            assert!(self.sim.step(), "seed {}: nothing runs, but the checkpoint is not there", self.seed);
+            assert!(
+                self.sim.step(),
+                "seed {}: nothing runs, but the checkpoint is not there",
+                self.seed
+            );
             self.handle_events();
         }
-        assert!(self.clients.iter().all(Option::is_none), "seed {}: a statement was not answered by a barrier", self.seed);
+        assert!(
+            self.clients.iter().all(Option::is_none),
+            "seed {}: a statement was not answered by a barrier",
+            self.seed
+        );
     }
 }
 

@@ -26,7 +26,11 @@ impl GlueRegistry {
     pub fn parse(options: &mut OptionReader<'_>) -> Result<Option<Self>> {
         let Some(arn) = options.text(SCHEMA_ARN) else { return Ok(None) };
         let identity = AwsIdentity::parse(options)?;
-        Ok(Some(GlueRegistry { arn: arn.to_owned(), url: identity.endpoint(options, "aws.endpoint_url", "glue")?, identity }))
+        Ok(Some(GlueRegistry {
+            arn: arn.to_owned(),
+            url: identity.endpoint(options, "aws.endpoint_url", "glue")?,
+            identity,
+        }))
     }
 
     /// A schema with the header of its messages. The inner error means that it does not exist.
@@ -34,16 +38,25 @@ impl GlueRegistry {
         let glue = AwsService::new("Glue", &self.identity, &self.url, Duration::from_secs(5))?;
         let found = match glue.call("AWSGlue.GetSchemaVersion", request.to_string()).await {
             Err(exception) if exception.name == "EntityNotFoundException" => {
-                return Ok(Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("the schema registry has no schema {name}"))));
+                return Ok(Err(Error::user(
+                    SqlState::UNDEFINED_OBJECT,
+                    format!("the schema registry has no schema {name}"),
+                )));
             }
             response => response?.json(),
         };
         let parsed = || {
-            let id = eddyline_formats::hexadecimal(&found["SchemaVersionId"].as_str()?.replace('-', ""))?;
-            let schema = SchemaSource::new(found["DataFormat"].as_str()?, found["SchemaDefinition"].as_str()?);
+            let id = eddyline_formats::hexadecimal(
+                &found["SchemaVersionId"].as_str()?.replace('-', ""),
+            )?;
+            let schema = SchemaSource::new(
+                found["DataFormat"].as_str()?,
+                found["SchemaDefinition"].as_str()?,
+            );
             Some(([&[HEADER_VERSION, UNCOMPRESSED], &id[..]].concat(), schema))
         };
-        let (header, schema) = parsed().ok_or_else(|| glue.client.error("the response has no schema"))?;
+        let (header, schema) =
+            parsed().ok_or_else(|| glue.client.error("the response has no schema"))?;
         Ok(if schema.kind == "PROTOBUF" { Err(unsupported()) } else { Ok((header, schema)) })
     }
 
@@ -71,7 +84,9 @@ pub(crate) struct GlueVersions {
 impl GlueVersions {
     /// `None` if the bytes lack Glue's header.
     pub fn reframe(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>> {
-        let Some(([HEADER_VERSION, compression @ (UNCOMPRESSED | ZLIB), id @ ..], body)) = message.split_first_chunk::<18>() else {
+        let Some(([HEADER_VERSION, compression @ (UNCOMPRESSED | ZLIB), id @ ..], body)) =
+            message.split_first_chunk::<18>()
+        else {
             return Ok(None);
         };
         let number = self.numbers.entry(*id).or_insert_with(|| {
@@ -83,10 +98,18 @@ impl GlueVersions {
             framed.extend_from_slice(body);
             return Ok(Some(framed));
         }
-        match flate2::read::ZlibDecoder::new(body).take(MAX_WHOLE_BYTES + 1).read_to_end(&mut framed) {
-            Ok(length) if length as u64 > MAX_WHOLE_BYTES => Err(too_large("the decompressed message")),
+        match flate2::read::ZlibDecoder::new(body)
+            .take(MAX_WHOLE_BYTES + 1)
+            .read_to_end(&mut framed)
+        {
+            Ok(length) if length as u64 > MAX_WHOLE_BYTES => {
+                Err(too_large("the decompressed message"))
+            }
             Ok(_) => Ok(Some(framed)),
-            Err(error) => Err(Error::user(SqlState::INVALID_TEXT, format!("the message cannot be decompressed: {error}"))),
+            Err(error) => Err(Error::user(
+                SqlState::INVALID_TEXT,
+                format!("the message cannot be decompressed: {error}"),
+            )),
         }
     }
 

@@ -21,13 +21,16 @@ const KEY_ID: &str = "aws.credentials.access_key_id";
 /// Keys without an expiry are looked up again after half this time, because their file may change.
 const PERMANENT_KEYS_MS: u64 = 600_000;
 /// The exceptions for revoked or expired keys, which can come with status 400.
-const REJECTED_KEYS: [&str; 3] = ["AccessDeniedException", "ExpiredTokenException", "UnrecognizedClientException"];
+const REJECTED_KEYS: [&str; 3] =
+    ["AccessDeniedException", "ExpiredTokenException", "UnrecognizedClientException"];
 
 static TEMPORARY_KEYS: CredentialCache<AwsKeys> = CredentialCache::new();
 
 /// Whether a connector would sign with the machine's credentials. Every [`AwsIdentity`] has a region in its clause.
 pub(crate) fn uses_machine_identity(spec: &ConnectorSpec) -> bool {
-    [&spec.options, &spec.encode_options].iter().any(|options| options.contains_key(REGION) && !options.contains_key(KEY_ID))
+    [&spec.options, &spec.encode_options]
+        .iter()
+        .any(|options| options.contains_key(REGION) && !options.contains_key(KEY_ID))
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -49,30 +52,56 @@ impl AwsIdentity {
     pub fn parse(options: &mut OptionReader<'_>) -> Result<Self> {
         let wanted = "a region such as 'eu-west-1'";
         let region = options.required(REGION, wanted)?;
-        if region.is_empty() || !region.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-') {
+        if region.is_empty()
+            || !region.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-')
+        {
             return Err(invalid(REGION, region, wanted));
         }
         let mut text = |name: &str| options.text(name).map(|value| value.trim().to_owned());
-        let keys = match (text(KEY_ID), text("aws.credentials.secret_access_key"), text("aws.credentials.session_token")) {
+        let keys = match (
+            text(KEY_ID),
+            text("aws.credentials.secret_access_key"),
+            text("aws.credentials.session_token"),
+        ) {
             (Some(access_key_id), Some(secret_access_key), session_token) => {
                 Some(AwsKeys { access_key_id, secret_access_key, session_token, expires_ms: None })
             }
             (None, None, None) => None,
-            _ => return Err(refused(format!("AWS credentials need both {KEY_ID} and aws.credentials.secret_access_key"))),
+            _ => {
+                return Err(refused(format!(
+                    "AWS credentials need both {KEY_ID} and aws.credentials.secret_access_key"
+                )));
+            }
         };
         let mut identity = AwsIdentity { region: region.to_owned(), keys, role: None };
         if let Some(arn) = text("aws.credentials.role.arn") {
             let external_id = text("aws.credentials.role.external_id");
-            identity.role = Some(AssumedRole { arn, external_id, sts: identity.endpoint(options, "aws.sts.endpoint_url", "sts")? });
+            identity.role = Some(AssumedRole {
+                arn,
+                external_id,
+                sts: identity.endpoint(options, "aws.sts.endpoint_url", "sts")?,
+            });
         }
         Ok(identity)
     }
 
     /// The URL of a service, unless an option gives another.
-    pub fn endpoint(&self, options: &mut OptionReader<'_>, option: &str, service: &str) -> Result<Url> {
+    pub fn endpoint(
+        &self,
+        options: &mut OptionReader<'_>,
+        option: &str,
+        service: &str,
+    ) -> Result<Url> {
         let suffix = if self.region.starts_with("cn-") { ".cn" } else { "" };
-        let given = options.text(option).map_or_else(|| format!("{service}.{}.amazonaws.com{suffix}", self.region), str::to_owned);
-        options::url(option, &if given.contains("://") { given } else { format!("https://{given}") }, HTTP_SCHEMES)
+        let given = options.text(option).map_or_else(
+            || format!("{service}.{}.amazonaws.com{suffix}", self.region),
+            str::to_owned,
+        );
+        options::url(
+            option,
+            &if given.contains("://") { given } else { format!("https://{given}") },
+            HTTP_SCHEMES,
+        )
     }
 
     pub async fn keys(&self) -> Result<AwsKeys> {
@@ -80,11 +109,16 @@ impl AwsIdentity {
             return Ok(keys.clone());
         }
         let issue = async {
-            let mut keys = if let Some(keys) = &self.keys { keys.clone() } else { AwsKeys::of_machine().await? };
+            let mut keys = if let Some(keys) = &self.keys {
+                keys.clone()
+            } else {
+                AwsKeys::of_machine().await?
+            };
             if let Some(role) = &self.role {
                 keys = self.assume(role, &keys).await?;
             }
-            let expiry = keys.expires_ms.unwrap_or_else(|| clock::unix_millis() + PERMANENT_KEYS_MS);
+            let expiry =
+                keys.expires_ms.unwrap_or_else(|| clock::unix_millis() + PERMANENT_KEYS_MS);
             Ok((keys, expiry))
         };
         Ok(TEMPORARY_KEYS.get(format!("{self:?}"), Box::pin(issue)).await?.0)
@@ -97,23 +131,45 @@ impl AwsIdentity {
 
     async fn assume(&self, role: &AssumedRole, keys: &AwsKeys) -> Result<AwsKeys> {
         // MSK refuses to reauthenticate a connection under another session name.
-        let pairs = [("Action", "AssumeRole"), ("Version", "2011-06-15"), ("RoleArn", &role.arn), ("RoleSessionName", "eddyline")];
-        let pairs = pairs.into_iter().chain(role.external_id.as_deref().map(|id| ("ExternalId", id)));
+        let pairs = [
+            ("Action", "AssumeRole"),
+            ("Version", "2011-06-15"),
+            ("RoleArn", &role.arn),
+            ("RoleSessionName", "eddyline"),
+        ];
+        let pairs =
+            pairs.into_iter().chain(role.external_id.as_deref().map(|id| ("ExternalId", id)));
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
         let sts = AwsService::new("STS", self, &role.sts, Duration::from_secs(8))?;
-        let response = sts.post(keys, &[("content-type", "application/x-www-form-urlencoded")], body).await?;
+        let response =
+            sts.post(keys, &[("content-type", "application/x-www-form-urlencoded")], body).await?;
         let xml = String::from_utf8_lossy(&response.body);
-        let element = |name: &str| Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.trim().to_owned());
+        let element = |name: &str| {
+            Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.trim().to_owned())
+        };
         let issued = || {
             Some(AwsKeys {
                 access_key_id: element("AccessKeyId")?,
                 secret_access_key: element("SecretAccessKey")?,
                 session_token: Some(element("SessionToken")?),
-                expires_ms: Some(chrono::DateTime::parse_from_rfc3339(&element("Expiration")?).ok()?.timestamp_millis().try_into().ok()?),
+                expires_ms: Some(
+                    chrono::DateTime::parse_from_rfc3339(&element("Expiration")?)
+                        .ok()?
+                        .timestamp_millis()
+                        .try_into()
+                        .ok()?,
+                ),
             })
         };
-        let reason = || element("Message").map_or_else(|| format!("status {}", response.status), |message| first_line(&message).to_owned());
-        issued().ok_or_else(|| sts.client.error(format_args!("could not assume role {}: {}", role.arn, reason())))
+        let reason = || {
+            element("Message").map_or_else(
+                || format!("status {}", response.status),
+                |message| first_line(&message).to_owned(),
+            )
+        };
+        issued().ok_or_else(|| {
+            sts.client.error(format_args!("could not assume role {}: {}", role.arn, reason()))
+        })
     }
 }
 
@@ -154,11 +210,24 @@ impl AwsService {
         Ok(AwsService { client, identity: identity.clone(), signing_name: name.to_lowercase() })
     }
 
-    async fn post(&self, keys: &AwsKeys, headers: &[(&'static str, &str)], body: String) -> Result<ServiceResponse> {
-        let signature = AwsSignature::new(keys, &self.identity.region, &self.signing_name, clock::unix_millis());
+    async fn post(
+        &self,
+        keys: &AwsKeys,
+        headers: &[(&'static str, &str)],
+        body: String,
+    ) -> Result<ServiceResponse> {
+        let signature = AwsSignature::new(
+            keys,
+            &self.identity.region,
+            &self.signing_name,
+            clock::unix_millis(),
+        );
         let signed = signature.post_headers(&self.client.url, headers, body.as_bytes());
-        let request =
-            signed.into_iter().fold(self.client.request(Method::POST, &[], &[]), |request, (name, value)| request.header(name, value));
+        let request = signed
+            .into_iter()
+            .fold(self.client.request(Method::POST, &[], &[]), |request, (name, value)| {
+                request.header(name, value)
+            });
         self.client.send(request.body(body)).await
     }
 
@@ -170,11 +239,19 @@ impl AwsService {
             return Ok(response);
         }
         let found: Value = response.json();
-        let name = found["__type"].as_str().and_then(|name| name.rsplit('#').next()).unwrap_or_default().to_owned();
+        let name = found["__type"]
+            .as_str()
+            .and_then(|name| name.rsplit('#').next())
+            .unwrap_or_default()
+            .to_owned();
         let is_rejected = response.status == 403 || REJECTED_KEYS.contains(&name.as_str());
         let renewal_error = if is_rejected { self.identity.invalidate_keys() } else { None };
-        let message = first_line(found["message"].as_str().or(found["Message"].as_str()).unwrap_or_default());
-        let reason = with_renewal_error(format!("status {} {name} {message}", response.status).trim_end(), renewal_error);
+        let message =
+            first_line(found["message"].as_str().or(found["Message"].as_str()).unwrap_or_default());
+        let reason = with_renewal_error(
+            format!("status {} {name} {message}", response.status).trim_end(),
+            renewal_error,
+        );
         Err(AwsException { error: self.client.error(reason), name })
     }
 }

@@ -18,7 +18,12 @@ fn query(pairs: &[(&str, &str)]) -> String {
         true => char::from(byte).to_string(),
         false => format!("%{byte:02X}"),
     };
-    Vec::from_iter(pairs.iter().map(|(name, value)| format!("{name}={}", value.bytes().map(escape).collect::<String>()))).join("&")
+    Vec::from_iter(
+        pairs.iter().map(|(name, value)| {
+            format!("{name}={}", value.bytes().map(escape).collect::<String>())
+        }),
+    )
+    .join("&")
 }
 
 /// Signs for one service at one time.
@@ -30,8 +35,15 @@ pub(super) struct AwsSignature<'a> {
 
 impl<'a> AwsSignature<'a> {
     pub fn new(keys: &'a AwsKeys, region: &str, service: &str, now_ms: u64) -> Self {
-        let time = chrono::DateTime::from_timestamp_millis(now_ms as i64).unwrap_or_default().format("%Y%m%dT%H%M%SZ").to_string();
-        AwsSignature { keys, scope: format!("{}/{region}/{service}/aws4_request", &time[..8]), time }
+        let time = chrono::DateTime::from_timestamp_millis(now_ms as i64)
+            .unwrap_or_default()
+            .format("%Y%m%dT%H%M%SZ")
+            .to_string();
+        AwsSignature {
+            keys,
+            scope: format!("{}/{region}/{service}/aws4_request", &time[..8]),
+            time,
+        }
     }
 
     fn credential(&self) -> String {
@@ -39,22 +51,49 @@ impl<'a> AwsSignature<'a> {
     }
 
     fn sign(&self, canonical_request: &str) -> String {
-        let text = format!("{ALGORITHM}\n{}\n{}\n{}", self.time, self.scope, sha256(canonical_request.as_bytes()));
-        let step = |key: Vec<u8>, part: &str| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec();
-        to_hex(&self.scope.split('/').chain([text.as_str()]).fold(format!("AWS4{}", self.keys.secret_access_key).into_bytes(), step))
+        let text = format!(
+            "{ALGORITHM}\n{}\n{}\n{}",
+            self.time,
+            self.scope,
+            sha256(canonical_request.as_bytes())
+        );
+        let step = |key: Vec<u8>, part: &str| {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
+        };
+        to_hex(
+            &self
+                .scope
+                .split('/')
+                .chain([text.as_str()])
+                .fold(format!("AWS4{}", self.keys.secret_access_key).into_bytes(), step),
+        )
     }
 
     /// All headers of a POST without parameters. The names of `given` are in lower case.
-    pub fn post_headers(&self, url: &Url, given: &[(&'static str, &str)], body: &[u8]) -> BTreeMap<&'static str, String> {
-        let host = url.host_str().unwrap_or_default().to_owned() + &url.port().map(|port| format!(":{port}")).unwrap_or_default();
+    pub fn post_headers(
+        &self,
+        url: &Url,
+        given: &[(&'static str, &str)],
+        body: &[u8],
+    ) -> BTreeMap<&'static str, String> {
+        let host = url.host_str().unwrap_or_default().to_owned()
+            + &url.port().map(|port| format!(":{port}")).unwrap_or_default();
         let mut headers = BTreeMap::from([("host", host), ("x-amz-date", self.time.clone())]);
         headers.extend(given.iter().map(|(name, value)| (*name, (*value).to_owned())));
-        headers.extend(self.keys.session_token.clone().map(|token| ("x-amz-security-token", token)));
-        let names = Vec::from_iter(headers.keys().copied()).join(";");
-        let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
-        let signature = self.sign(&format!("POST\n{}\n\n{lines}\n{names}\n{}", url.path(), sha256(body)));
         headers
-            .insert("authorization", format!("{ALGORITHM} Credential={}, SignedHeaders={names}, Signature={signature}", self.credential()));
+            .extend(self.keys.session_token.clone().map(|token| ("x-amz-security-token", token)));
+        let names = Vec::from_iter(headers.keys().copied()).join(";");
+        let lines: String =
+            headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        let signature =
+            self.sign(&format!("POST\n{}\n\n{lines}\n{names}\n{}", url.path(), sha256(body)));
+        headers.insert(
+            "authorization",
+            format!(
+                "{ALGORITHM} Credential={}, SignedHeaders={names}, Signature={signature}",
+                self.credential()
+            ),
+        );
         headers
     }
 }
@@ -76,7 +115,8 @@ pub(crate) fn msk_token(keys: &AwsKeys, region: &str, now_ms: u64) -> (String, u
     pairs.extend(keys.session_token.as_deref().map(|token| ("X-Amz-Security-Token", token)));
     let unsigned = query(&pairs);
     pairs.sort_unstable();
-    let signature = signer.sign(&format!("GET\n/\n{}\nhost:{host}\n\nhost\n{}", query(&pairs), sha256(b"")));
+    let signature =
+        signer.sign(&format!("GET\n/\n{}\nhost:{host}\n\nhost\n{}", query(&pairs), sha256(b"")));
     let url = format!("https://{host}/?{unsigned}&X-Amz-Signature={signature}&User-Agent=eddyline");
     let expiry = (now_ms / 1000 + MSK_TOKEN_SECONDS) * 1000;
     (to_base64_url(url.as_bytes()), keys.expires_ms.map_or(expiry, |own| own.min(expiry)))

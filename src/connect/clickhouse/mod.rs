@@ -9,7 +9,10 @@ mod types;
 
 use crate::http_client::{HTTP_SCHEMES, ServiceClient, ServiceResponse};
 use crate::options::{self, OptionReader, refused};
-use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, is_upsert, planner_options, rejection};
+use crate::sink::{
+    SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, is_upsert,
+    planner_options, rejection,
+};
 use crate::tls::TlsCertificates;
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
@@ -19,7 +22,8 @@ use table::ClickHouseTable;
 
 const TOO_MANY_PARTS: u32 = 252;
 /// Exceptions about a row: it violates a constraint, its JSON is invalid, or a computed column cannot parse, convert or divide its values.
-const ROW_EXCEPTIONS: [u32; 21] = [469, 117, 6, 26, 27, 32, 38, 41, 69, 70, 72, 131, 153, 349, 376, 395, 407, 467, 675, 676, 691];
+const ROW_EXCEPTIONS: [u32; 21] =
+    [469, 117, 6, 26, 27, 32, 38, 41, 69, 70, 72, 131, 153, 349, 376, 395, 407, 467, 675, 676, 691];
 /// Merges need time to catch up.
 const MERGE_PAUSE: Duration = Duration::from_secs(3);
 
@@ -41,23 +45,32 @@ impl ClickHouseSpec {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
-        let url = options::url("clickhouse.url", options.required("clickhouse.url", "a URL such as 'https://host:8443'")?, HTTP_SCHEMES)?;
+        let url = options::url(
+            "clickhouse.url",
+            options.required("clickhouse.url", "a URL such as 'https://host:8443'")?,
+            HTTP_SCHEMES,
+        )?;
         let is_upsert = is_upsert(spec)?;
         if is_upsert {
             options.required("primary_key", "the columns of the table's ORDER BY")?;
         }
-        let [user, password] = ["clickhouse.user", "clickhouse.password"].map(|name| options.text(name));
+        let [user, password] =
+            ["clickhouse.user", "clickhouse.password"].map(|name| options.text(name));
         let keeps_progress = !is_upsert && options.flag("exactly_once", true)?;
         let parsed = ClickHouseSpec {
             certificates: TlsCertificates::parse_for(&mut options, url.scheme() == "https")?,
             url,
-            login: user.or(password).map(|_| (user.unwrap_or("default").to_owned(), password.unwrap_or_default().to_owned())),
+            login: user.or(password).map(|_| {
+                (user.unwrap_or("default").to_owned(), password.unwrap_or_default().to_owned())
+            }),
             timeout: options.timeout("timeout", 60)?,
             database: options.text("clickhouse.database").unwrap_or("default").to_owned(),
             table: options.required("clickhouse.table", "the table's name")?.to_owned(),
             is_upsert,
             delete_column: options.text("clickhouse.delete.column").map(str::to_owned),
-            progress_table: keeps_progress.then(|| options.text("progress.table").unwrap_or("eddyline_sink_progress").to_owned()),
+            progress_table: keeps_progress.then(|| {
+                options.text("progress.table").unwrap_or("eddyline_sink_progress").to_owned()
+            }),
             batching: SinkBatching {
                 rows: options.number("batch.rows", 1, 100_000)? as usize,
                 linger: options.duration("batch.interval", Duration::from_secs(1))?,
@@ -65,10 +78,15 @@ impl ClickHouseSpec {
             },
         };
         if parsed.batching.rows > 1_000_000 || parsed.batching.linger > Duration::from_secs(3600) {
-            return Err(refused("a batch can have at most 1,000,000 rows, and wait at most an hour"));
+            return Err(refused(
+                "a batch can have at most 1,000,000 rows, and wait at most an hour",
+            ));
         }
         options
-            .finish(&format!("connector \"clickhouse\" with type = '{}'", if is_upsert { "upsert" } else { "append-only" }))
+            .finish(&format!(
+                "connector \"clickhouse\" with type = '{}'",
+                if is_upsert { "upsert" } else { "append-only" }
+            ))
             .map(|()| parsed)
     }
 }
@@ -80,7 +98,10 @@ fn quoted(text: &str, quote: char) -> String {
 
 /// The code of a failed statement.
 fn exception_code(response: &ServiceResponse) -> Option<u32> {
-    let stated = response.headers.get("x-clickhouse-exception-code").and_then(|code| code.to_str().ok()?.parse().ok());
+    let stated = response
+        .headers
+        .get("x-clickhouse-exception-code")
+        .and_then(|code| code.to_str().ok()?.parse().ok());
     stated.or((!response.is_success()).then_some(0))
 }
 
@@ -92,7 +113,10 @@ struct ClickHouseClient {
 impl ClickHouseClient {
     fn new(sink: &ConnectorSpec) -> Result<Self> {
         let spec = ClickHouseSpec::parse(sink)?;
-        Ok(ClickHouseClient { http: ServiceClient::new("ClickHouse", &spec.url, &spec.certificates, spec.timeout)?, spec })
+        Ok(ClickHouseClient {
+            http: ServiceClient::new("ClickHouse", &spec.url, &spec.certificates, spec.timeout)?,
+            spec,
+        })
     }
 
     fn qualified(&self, table: &str) -> String {
@@ -105,26 +129,52 @@ impl ClickHouseClient {
         let settings = [&[("wait_end_of_query", "1"), ("async_insert", "0")], settings].concat();
         let request = self.http.request(reqwest::Method::POST, &[], &settings);
         self.http
-            .send(self.spec.login.iter().fold(request, |request, (user, password)| request.basic_auth(user, Some(password))).body(body))
+            .send(
+                self.spec
+                    .login
+                    .iter()
+                    .fold(request, |request, (user, password)| {
+                        request.basic_auth(user, Some(password))
+                    })
+                    .body(body),
+            )
             .await
     }
 
     fn failure(&self, response: &ServiceResponse) -> Error {
         let body = String::from_utf8_lossy(&response.body);
-        let message = body.find("Code: ").or_else(|| body.find("Port ")).and_then(|start| body[start..].lines().next());
-        self.http.error(message.map_or_else(|| format!("status {}", response.status), |message| message.chars().take(600).collect()))
+        let message = body
+            .find("Code: ")
+            .or_else(|| body.find("Port "))
+            .and_then(|start| body[start..].lines().next());
+        self.http.error(message.map_or_else(
+            || format!("status {}", response.status),
+            |message| message.chars().take(600).collect(),
+        ))
     }
 
     async fn execute(&self, statement: String) -> Result<()> {
         let response = self.send(statement.into(), &[]).await?;
-        if exception_code(&response).is_some() || !response.body.is_empty() { Err(self.failure(&response)) } else { Ok(()) }
+        if exception_code(&response).is_some() || !response.body.is_empty() {
+            Err(self.failure(&response))
+        } else {
+            Ok(())
+        }
     }
 
     async fn query<const COLUMNS: usize>(&self, query: String) -> Result<Vec<[String; COLUMNS]>> {
-        let response =
-            self.send(format!("{query} FORMAT JSONCompactStringsEachRow").into(), &[("select_sequential_consistency", "1")]).await?;
-        let rows = serde_json::Deserializer::from_slice(&response.body).into_iter::<Vec<String>>().map(|row| row.ok()?.try_into().ok());
-        rows.collect::<Option<_>>().filter(|_| exception_code(&response).is_none()).ok_or_else(|| self.failure(&response))
+        let response = self
+            .send(
+                format!("{query} FORMAT JSONCompactStringsEachRow").into(),
+                &[("select_sequential_consistency", "1")],
+            )
+            .await?;
+        let rows = serde_json::Deserializer::from_slice(&response.body)
+            .into_iter::<Vec<String>>()
+            .map(|row| row.ok()?.try_into().ok());
+        rows.collect::<Option<_>>()
+            .filter(|_| exception_code(&response).is_none())
+            .ok_or_else(|| self.failure(&response))
     }
 
     /// The last row of a sink in the progress table: its number, and the bounds of a batch. They are equal once that is inserted.
@@ -148,7 +198,8 @@ pub(crate) async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>>
     }
     let mut warnings = Vec::new();
     if client.spec.is_upsert {
-        let [database, name] = [&client.spec.database, &client.spec.table].map(|name| quoted(name, '\''));
+        let [database, name] =
+            [&client.spec.database, &client.spec.table].map(|name| quoted(name, '\''));
         let moving = format!(
             "SELECT name FROM system.columns WHERE database = {database} AND table = {name} AND is_in_partition_key AND NOT is_in_sorting_key"
         );
@@ -161,11 +212,21 @@ pub(crate) async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>>
         && client.progress(progress, "").await.is_err()
     {
         let definition = "(sink String, number Int64, start Int64, end Int64) ENGINE = ReplacingMergeTree(number) ORDER BY sink";
-        let created = client.execute(format!("CREATE TABLE IF NOT EXISTS {} {definition}", client.qualified(progress))).await;
-        created.map_err(|error| error.with_hint(format!("Create table {progress} {definition} there, or set exactly_once = 'false'.")))?;
+        let created = client
+            .execute(format!(
+                "CREATE TABLE IF NOT EXISTS {} {definition}",
+                client.qualified(progress)
+            ))
+            .await;
+        created.map_err(|error| {
+            error.with_hint(format!(
+                "Create table {progress} {definition} there, or set exactly_once = 'false'."
+            ))
+        })?;
         client.progress(progress, "").await?;
-        warnings
-            .extend(table.is_replicated.then(|| format!("table {progress} must be replicated too if the URL leads to several replicas")));
+        warnings.extend(table.is_replicated.then(|| {
+            format!("table {progress} must be replicated too if the URL leads to several replicas")
+        }));
     }
     Ok(warnings)
 }
@@ -183,19 +244,35 @@ pub(crate) struct ClickHouseWriter {
 impl ClickHouseWriter {
     pub async fn open(sink: SinkWriterParams) -> Result<Self> {
         let client = ClickHouseClient::new(&sink.spec)?;
-        Ok(ClickHouseWriter { table: ClickHouseTable::describe(&client, &sink.spec).await?, client, sink, number: 0, repeated_end: None })
+        Ok(ClickHouseWriter {
+            table: ClickHouseTable::describe(&client, &sink.spec).await?,
+            client,
+            sink,
+            number: 0,
+            repeated_end: None,
+        })
     }
 
     /// Fails if another writer has added a row since our last one.
     async fn record(&mut self, start: i64, end: i64) -> Result<()> {
         let Some(table) = &self.client.spec.progress_table else { return Ok(()) };
-        if self.client.progress(table, &self.sink.name).await?.is_some_and(|[number, ..]| number > self.number) {
+        if self
+            .client
+            .progress(table, &self.sink.name)
+            .await?
+            .is_some_and(|[number, ..]| number > self.number)
+        {
             return Err(Error::unavailable("the sink writer was fenced by another writer"));
         }
         // The time tells this row from a late one of an earlier writer.
         self.number = (self.number + 1).max(eddyline_env::clock::unix_micros() as i64);
         let values = format!("{}, {}, {start}, {end}", quoted(&self.sink.name, '\''), self.number);
-        self.client.execute(format!("INSERT INTO {} (sink, number, start, end) VALUES ({values})", self.client.qualified(table))).await
+        self.client
+            .execute(format!(
+                "INSERT INTO {} (sink, number, start, end) VALUES ({values})",
+                self.client.qualified(table)
+            ))
+            .await
     }
 }
 
@@ -203,10 +280,15 @@ impl ClickHouseWriter {
 impl SinkWriter for ClickHouseWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
         let Some(table) = &self.client.spec.progress_table else { return Ok(None) };
-        let [number, start, end] = self.client.progress(table, &self.sink.name).await?.unwrap_or([0, first, first]);
+        let [number, start, end] =
+            self.client.progress(table, &self.sink.name).await?.unwrap_or([0, first, first]);
         self.number = number;
         // After a restore, the batch may have had other rows.
-        let is_restored = self.sink.timelines.iter().any(|(at, epoch)| *at < end && number < epoch.millis() as i64 * 1000);
+        let is_restored = self
+            .sink
+            .timelines
+            .iter()
+            .any(|(at, epoch)| *at < end && number < epoch.millis() as i64 * 1000);
         self.repeated_end = (start >= first && end > start && !is_restored).then_some(end);
         Ok(Some(if is_restored { end } else { start }))
     }
@@ -223,8 +305,19 @@ impl SinkWriter for ClickHouseWriter {
         self.record(changes.start(), changes.end).await?;
         // Without a token, two batches of equal rows would count as one. A repeated upsert may follow an older one, and must not be dropped.
         let attempt = if self.client.spec.is_upsert { eddyline_env::random::next_u64() } else { 0 };
-        let token = format!("{}-{}-{}-{attempt:x}", self.sink.name_at(changes.end - 1), changes.start(), changes.end);
-        let response = self.client.send(body, &[&self.table.settings[..], &[("insert_deduplication_token", &token)]].concat()).await?;
+        let token = format!(
+            "{}-{}-{}-{attempt:x}",
+            self.sink.name_at(changes.end - 1),
+            changes.start(),
+            changes.end
+        );
+        let response = self
+            .client
+            .send(
+                body,
+                &[&self.table.settings[..], &[("insert_deduplication_token", &token)]].concat(),
+            )
+            .await?;
         let error = self.client.failure(&response);
         match exception_code(&response) {
             None if response.body.is_empty() => {
@@ -239,8 +332,10 @@ impl SinkWriter for ClickHouseWriter {
             // When a materialized view fails, the table may have the rows.
             Some(code)
                 if ROW_EXCEPTIONS.contains(&code)
-                    && !String::from_utf8_lossy(&response.body).contains("while pushing to view")
-                    && ClickHouseTable::describe(&self.client, &self.sink.spec).await?.header == self.table.header =>
+                    && !String::from_utf8_lossy(&response.body)
+                        .contains("while pushing to view")
+                    && ClickHouseTable::describe(&self.client, &self.sink.spec).await?.header
+                        == self.table.header =>
             {
                 Ok(SinkWriteOutcome::RejectedBatch(rejection(error.message())))
             }

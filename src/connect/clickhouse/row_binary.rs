@@ -27,15 +27,21 @@ fn digits(value: &Datum<'_>) -> Option<String> {
         Datum::Double(number) => number.to_string(),
         other => other.to_text().ok()?.into_owned(),
     };
-    Some(if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text })
+    Some(if text.contains('.') {
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    } else {
+        text
+    })
 }
 
 /// A number times ten to the scale, if that is whole and has at most `precision` digits.
 fn scaled(value: &Datum<'_>, (precision, scale): (usize, usize)) -> Option<i256> {
     let text = digits(value)?;
     let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
-    let fits = fraction.len() <= scale && whole.trim_start_matches(['-', '0']).len() + scale <= precision;
-    i256::from_string(&format!("{whole}{fraction:0<scale$}")).filter(|_| fits && text.ends_with(|c: char| c.is_ascii_digit()))
+    let fits =
+        fraction.len() <= scale && whole.trim_start_matches(['-', '0']).len() + scale <= precision;
+    i256::from_string(&format!("{whole}{fraction:0<scale$}"))
+        .filter(|_| fits && text.ends_with(|c: char| c.is_ascii_digit()))
 }
 
 /// A float that has the same value, or that prints with the same digits.
@@ -54,8 +60,12 @@ fn float<F: std::str::FromStr + ToString + Into<f64> + Copy>(value: &Datum<'_>) 
 fn check_numbers(value: Datum<'_>) -> Option<()> {
     match value.expanded().ok()? {
         Datum::List(items) => items.into_iter().try_for_each(check_numbers),
-        Datum::Record(members) => members.into_iter().try_for_each(|(_, member)| check_numbers(member)),
-        Datum::Number(text) if text.parse::<u64>().is_err() && !text.contains(['e', 'E']) => float::<f64>(&Datum::Number(text)).map(drop),
+        Datum::Record(members) => {
+            members.into_iter().try_for_each(|(_, member)| check_numbers(member))
+        }
+        Datum::Number(text) if text.parse::<u64>().is_err() && !text.contains(['e', 'E']) => {
+            float::<f64>(&Datum::Number(text)).map(drop)
+        }
         _ => Some(()),
     }
 }
@@ -83,10 +93,14 @@ impl ClickHouseType {
             }
             (Self::Map(types), Datum::Record(entries)) => {
                 put_length(entries.len(), out);
-                entries.iter().try_for_each(|(key, value)| types[0].put(&Datum::text(key), out).and_then(|()| types[1].put(value, out)))?;
+                entries.iter().try_for_each(|(key, value)| {
+                    types[0].put(&Datum::text(key), out).and_then(|()| types[1].put(value, out))
+                })?;
             }
             (Self::Tuple(members), Datum::Record(fields)) => {
-                members.iter().zip(0..).try_for_each(|((name, of), at)| of.put(member_of(fields, name.as_deref(), at)?, out))?;
+                members.iter().zip(0..).try_for_each(|((name, of), at)| {
+                    of.put(member_of(fields, name.as_deref(), at)?, out)
+                })?;
             }
             _ => self.put_scalar(value, out)?,
         }
@@ -104,45 +118,76 @@ impl ClickHouseType {
                 };
                 let all = number.to_le_bytes();
                 let is_negative = *is_signed && all[bytes - 1] >= 0x80;
-                let fits =
-                    is_negative == number.is_negative() && all[*bytes..].iter().all(|byte| *byte == if is_negative { 0xff } else { 0 });
+                let fits = is_negative == number.is_negative()
+                    && all[*bytes..].iter().all(|byte| *byte == if is_negative { 0xff } else { 0 });
                 out.extend_from_slice(fits.then(|| &all[..*bytes])?);
             }
             (Self::Float32, Datum::Real(number)) => out.extend(number.to_le_bytes()),
             (Self::Float32, _) => out.extend(float::<f32>(value)?.to_le_bytes()),
-            (Self::Float64, Datum::Real(_) | Datum::Double(_)) => out.extend(value.to_double()?.to_le_bytes()),
+            (Self::Float64, Datum::Real(_) | Datum::Double(_)) => {
+                out.extend(value.to_double()?.to_le_bytes())
+            }
             (Self::Float64, _) => out.extend(float::<f64>(value)?.to_le_bytes()),
             (Self::String, _) => put_string(&string(value)?, out),
             (Self::Json, _) => {
                 let json = text().filter(|json| json.trim_start().starts_with('{'))?;
-                check_numbers(Datum::parse_json(&json).ok()?).map(|()| put_string(json.as_bytes(), out))?;
+                check_numbers(Datum::parse_json(&json).ok()?)
+                    .map(|()| put_string(json.as_bytes(), out))?;
             }
             (Self::FixedString(length), _) => {
                 let bytes = string(value)?;
-                out.extend(bytes.iter().copied().chain(std::iter::repeat_n(0, length.checked_sub(bytes.len())?)));
+                out.extend(
+                    bytes
+                        .iter()
+                        .copied()
+                        .chain(std::iter::repeat_n(0, length.checked_sub(bytes.len())?)),
+                );
             }
-            (Self::Uuid, Datum::Uuid(bytes)) => out.extend(bytes.chunks(8).flat_map(|half| half.iter().rev())),
-            (Self::Uuid, _) => {
-                self.put_scalar(&Datum::Uuid(eddyline_formats::hexadecimal(&text()?.replace('-', ""))?.try_into().ok()?), out)?
+            (Self::Uuid, Datum::Uuid(bytes)) => {
+                out.extend(bytes.chunks(8).flat_map(|half| half.iter().rev()))
             }
-            (Self::Ipv4, _) => out.extend(text()?.parse::<std::net::Ipv4Addr>().ok()?.to_bits().to_le_bytes()),
+            (Self::Uuid, _) => self.put_scalar(
+                &Datum::Uuid(
+                    eddyline_formats::hexadecimal(&text()?.replace('-', ""))?.try_into().ok()?,
+                ),
+                out,
+            )?,
+            (Self::Ipv4, _) => {
+                out.extend(text()?.parse::<std::net::Ipv4Addr>().ok()?.to_bits().to_le_bytes())
+            }
             (Self::Ipv6, _) => out.extend(match text()?.parse().ok()? {
                 IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
                 IpAddr::V6(address) => address.octets(),
             }),
-            (Self::Time { .. }, Datum::Date(days)) => {
-                self.put_scalar(&Datum::Timestamp(days * 86_400, eddyline_formats::convert::TickUnit::Seconds, true), out)?
-            }
+            (Self::Time { .. }, Datum::Date(days)) => self.put_scalar(
+                &Datum::Timestamp(
+                    days * 86_400,
+                    eddyline_formats::convert::TickUnit::Seconds,
+                    true,
+                ),
+                out,
+            )?,
             (Self::Time { bytes, tick_nanos, range }, Datum::Timestamp(count, unit, _)) => {
                 let nanos = i128::from(*count) * i128::from(unit.nanos());
-                let ticks = Some(nanos / tick_nanos).filter(|ticks| nanos % tick_nanos == 0 && range.contains(ticks))?;
+                let ticks = Some(nanos / tick_nanos)
+                    .filter(|ticks| nanos % tick_nanos == 0 && range.contains(ticks))?;
                 out.extend_from_slice(&ticks.to_le_bytes()[..*bytes]);
             }
             (Self::Enum { bytes, labels }, _) => {
                 let text = text()?;
-                out.extend_from_slice(&labels.iter().find(|(label, _)| *label == text)?.1.to_le_bytes()[..*bytes]);
+                out.extend_from_slice(
+                    &labels.iter().find(|(label, _)| *label == text)?.1.to_le_bytes()[..*bytes],
+                );
             }
-            (Self::Bool | Self::Time { .. } | Self::Nullable(_) | Self::Array(_) | Self::Map(_) | Self::Tuple(_), _) => return None,
+            (
+                Self::Bool
+                | Self::Time { .. }
+                | Self::Nullable(_)
+                | Self::Array(_)
+                | Self::Map(_)
+                | Self::Tuple(_),
+                _,
+            ) => return None,
         }
         Some(())
     }
@@ -152,13 +197,17 @@ impl ClickHouseType {
         let zeros = match self {
             Self::Nullable(_) => return out.push(1),
             Self::Json => return put_string(b"{}", out),
-            Self::Enum { bytes, labels } => return out.extend_from_slice(&labels[0].1.to_le_bytes()[..*bytes]),
+            Self::Enum { bytes, labels } => {
+                return out.extend_from_slice(&labels[0].1.to_le_bytes()[..*bytes]);
+            }
             Self::Tuple(members) => return members.iter().for_each(|(_, of)| of.put_default(out)),
             Self::Bool | Self::String | Self::Array(_) | Self::Map(_) => 1,
             Self::Float32 | Self::Ipv4 => 4,
             Self::Float64 => 8,
             Self::Uuid | Self::Ipv6 => 16,
-            Self::Number { bytes, .. } | Self::Time { bytes, .. } | Self::FixedString(bytes) => *bytes,
+            Self::Number { bytes, .. } | Self::Time { bytes, .. } | Self::FixedString(bytes) => {
+                *bytes
+            }
         };
         out.resize(out.len() + zeros, 0);
     }

@@ -12,8 +12,7 @@ use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState, SqlType};
 use std::collections::BTreeSet;
 
-const UPSERT_ENGINE: &str =
-    "Use ENGINE = ReplacingMergeTree(version, is_deleted), with a UInt64 and a UInt8 column that the sink does not have.";
+const UPSERT_ENGINE: &str = "Use ENGINE = ReplacingMergeTree(version, is_deleted), with a UInt64 and a UInt8 column that the sink does not have.";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ColumnContent {
@@ -38,33 +37,64 @@ pub(super) struct ClickHouseTable {
 }
 
 /// The version and deletion columns that the sink fills.
-fn engine_columns(client: &ClickHouseClient, engine: &str, definition: &str) -> Result<Vec<(String, ColumnContent)>> {
+fn engine_columns(
+    client: &ClickHouseClient,
+    engine: &str,
+    definition: &str,
+) -> Result<Vec<(String, ColumnContent)>> {
     if !client.spec.is_upsert {
-        return Ok(Vec::from_iter(client.spec.delete_column.clone().map(|name| (name, ColumnContent::IsDeleted))));
+        return Ok(Vec::from_iter(
+            client.spec.delete_column.clone().map(|name| (name, ColumnContent::IsDeleted)),
+        ));
     }
     if !engine.ends_with("ReplacingMergeTree") {
-        return Err(Error::unsupported(format!("upserts into a {engine} table are not supported")).with_hint(UPSERT_ENGINE));
+        return Err(Error::unsupported(format!("upserts into a {engine} table are not supported"))
+            .with_hint(UPSERT_ENGINE));
     }
     // A replicated table has its path and replica first.
-    let given = definition.strip_prefix(engine).and_then(|rest| rest.strip_prefix('(')).map(arguments).unwrap_or_default();
+    let given = definition
+        .strip_prefix(engine)
+        .and_then(|rest| rest.strip_prefix('('))
+        .map(arguments)
+        .unwrap_or_default();
     let mut names = given.into_iter().filter(|argument| !argument.starts_with('\'')).map(unquoted);
     let version = names.next().map(|name| (name, ColumnContent::Version));
     let deleted = match (names.next(), client.spec.delete_column.clone()) {
         (Some(own), Some(given)) if own != given => {
-            return Err(refused(format!("the table marks deleted rows in column \"{own}\", not \"{given}\"")));
+            return Err(refused(format!(
+                "the table marks deleted rows in column \"{own}\", not \"{given}\""
+            )));
         }
-        (own, given) => own.or(given).ok_or_else(|| refused("the table has no column that marks deleted rows").with_hint(UPSERT_ENGINE))?,
+        (own, given) => own.or(given).ok_or_else(|| {
+            refused("the table has no column that marks deleted rows").with_hint(UPSERT_ENGINE)
+        })?,
     };
     Ok(version.into_iter().chain([(deleted, ColumnContent::IsDeleted)]).collect())
 }
 
 /// Without a window, the server accepts a deduplication token and ignores it.
-async fn check_deduplication(client: &ClickHouseClient, engine: &str, definition: &str) -> Result<()> {
+async fn check_deduplication(
+    client: &ClickHouseClient,
+    engine: &str,
+    definition: &str,
+) -> Result<()> {
     let is_replicated = engine.starts_with("Replicated") || engine.starts_with("Shared");
-    let setting = if is_replicated { "replicated_deduplication_window" } else { "non_replicated_deduplication_window" };
-    let default = client.query(format!("SELECT value FROM system.merge_tree_settings WHERE name = '{setting}'")).await?;
-    let own = definition.rsplit_once(&format!(" {setting} = ")).map(|(_, value)| value.trim_start_matches('\''));
-    if engine.ends_with("MergeTree") && own.or(default.first().map(|[value]| value.as_str())).is_some_and(|value| !value.starts_with('0')) {
+    let setting = if is_replicated {
+        "replicated_deduplication_window"
+    } else {
+        "non_replicated_deduplication_window"
+    };
+    let default = client
+        .query(format!("SELECT value FROM system.merge_tree_settings WHERE name = '{setting}'"))
+        .await?;
+    let own = definition
+        .rsplit_once(&format!(" {setting} = "))
+        .map(|(_, value)| value.trim_start_matches('\''));
+    if engine.ends_with("MergeTree")
+        && own
+            .or(default.first().map(|[value]| value.as_str()))
+            .is_some_and(|value| !value.starts_with('0'))
+    {
         return Ok(());
     }
     Err(Error::user(
@@ -75,32 +105,55 @@ async fn check_deduplication(client: &ClickHouseClient, engine: &str, definition
 }
 
 /// `described` has the name, type and kind of default of each column.
-fn filled_column(described: &[[String; 3]], sink: &ConnectorSpec, name: &str, content: ColumnContent) -> Result<FilledColumn> {
+fn filled_column(
+    described: &[[String; 3]],
+    sink: &ConnectorSpec,
+    name: &str,
+    content: ColumnContent,
+) -> Result<FilledColumn> {
     let found = find_column(described.iter().map(|[name, ..]| name.as_str()), name);
-    let [name, type_name, kind] =
-        &described[found.ok_or_else(|| Error::user(SqlState::UNDEFINED_COLUMN, format!("the table has no column \"{name}\"")))?];
+    let [name, type_name, kind] = &described[found.ok_or_else(|| {
+        Error::user(SqlState::UNDEFINED_COLUMN, format!("the table has no column \"{name}\""))
+    })?];
     if matches!(kind.as_str(), "MATERIALIZED" | "ALIAS") {
-        return Err(refused(format!("column \"{name}\" of the table is computed, and cannot be written")));
+        return Err(refused(format!(
+            "column \"{name}\" of the table is computed, and cannot be written"
+        )));
     }
-    let of = ClickHouseType::parse(type_name, 0)
-        .ok_or_else(|| Error::unsupported(format!("type {type_name} of column \"{name}\" is not supported")))?;
+    let of = ClickHouseType::parse(type_name, 0).ok_or_else(|| {
+        Error::unsupported(format!("type {type_name} of column \"{name}\" is not supported"))
+    })?;
     let (fits, ours) = match content {
-        ColumnContent::Column(at) => (of.takes(&sink.columns[at].sql_type()), sink.columns[at].sql_type().to_string()),
-        ColumnContent::Version => {
-            (matches!(of, ClickHouseType::Number { bytes: 8.., digits: None, .. }), "a version of 64 bits".to_owned())
+        ColumnContent::Column(at) => {
+            (of.takes(&sink.columns[at].sql_type()), sink.columns[at].sql_type().to_string())
         }
+        ColumnContent::Version => (
+            matches!(of, ClickHouseType::Number { bytes: 8.., digits: None, .. }),
+            "a version of 64 bits".to_owned(),
+        ),
         ColumnContent::IsDeleted => (of.takes(&SqlType::Boolean), "0 or 1".to_owned()),
     };
     if !fits {
-        return Err(Error::user(SqlState::DATATYPE_MISMATCH, format!("column \"{name}\" has type {type_name}, which cannot hold {ours}")));
+        return Err(Error::user(
+            SqlState::DATATYPE_MISMATCH,
+            format!("column \"{name}\" has type {type_name}, which cannot hold {ours}"),
+        ));
     }
     Ok(FilledColumn { name: name.clone(), type_name: type_name.clone(), of, content })
 }
 
 fn check_key(sink: &ConnectorSpec, columns: &[FilledColumn], sorting_key: &str) -> Result<()> {
-    let key = Vec::from_iter(sink.options.get("primary_key").into_iter().flat_map(|key| key.split(',')).map(str::trim));
-    let ours = sink.columns.iter().zip(columns).filter(|(own, _)| key.contains(&own.name.as_str())).map(|(_, column)| column.name.clone());
-    let listed = if sorting_key.starts_with('(') { call(sorting_key).1 } else { arguments(sorting_key) };
+    let key = Vec::from_iter(
+        sink.options.get("primary_key").into_iter().flat_map(|key| key.split(',')).map(str::trim),
+    );
+    let ours = sink
+        .columns
+        .iter()
+        .zip(columns)
+        .filter(|(own, _)| key.contains(&own.name.as_str()))
+        .map(|(_, column)| column.name.clone());
+    let listed =
+        if sorting_key.starts_with('(') { call(sorting_key).1 } else { arguments(sorting_key) };
     if BTreeSet::from_iter(ours) == listed.into_iter().map(unquoted).collect() {
         return Ok(());
     }
@@ -110,16 +163,26 @@ fn check_key(sink: &ConnectorSpec, columns: &[FilledColumn], sorting_key: &str) 
 
 impl ClickHouseTable {
     pub async fn describe(client: &ClickHouseClient, sink: &ConnectorSpec) -> Result<Self> {
-        let [database, table] = [&client.spec.database, &client.spec.table].map(|name| quoted(name, '\''));
+        let [database, table] =
+            [&client.spec.database, &client.spec.table].map(|name| quoted(name, '\''));
         let name = client.qualified(&client.spec.table);
         let found = client
             .query(format!("SELECT engine, engine_full, sorting_key FROM system.tables WHERE database = {database} AND name = {table}"));
-        let missing = || Error::user(SqlState::UNDEFINED_TABLE, format!("table {name} does not exist, or the user may not see it"));
+        let missing = || {
+            Error::user(
+                SqlState::UNDEFINED_TABLE,
+                format!("table {name} does not exist, or the user may not see it"),
+            )
+        };
         let [engine, definition, sorting_key] = found.await?.pop().ok_or_else(missing)?;
         let described = client
             .query(format!("SELECT name, type, default_kind FROM system.columns WHERE database = {database} AND table = {table}"))
             .await?;
-        let own = sink.columns.iter().enumerate().map(|(at, column)| (column.name.clone(), ColumnContent::Column(at)));
+        let own = sink
+            .columns
+            .iter()
+            .enumerate()
+            .map(|(at, column)| (column.name.clone(), ColumnContent::Column(at)));
         let mut columns: Vec<FilledColumn> = Vec::new();
         for (name, content) in own.chain(engine_columns(client, &engine, &definition)?) {
             let column = filled_column(&described, sink, &name, content)?;
@@ -134,15 +197,22 @@ impl ClickHouseTable {
         } else if client.spec.progress_table.is_some() {
             check_deduplication(client, &engine, &definition).await?;
         }
-        let names = Vec::from_iter(columns.iter().map(|column| quoted(&column.name, '`'))).join(", ");
-        let mut header = format!("INSERT INTO {name} ({names}) FORMAT RowBinaryWithNamesAndTypes\n").into_bytes();
+        let names =
+            Vec::from_iter(columns.iter().map(|column| quoted(&column.name, '`'))).join(", ");
+        let mut header =
+            format!("INSERT INTO {name} ({names}) FORMAT RowBinaryWithNamesAndTypes\n")
+                .into_bytes();
         put_length(columns.len(), &mut header);
         columns
             .iter()
             .map(|of| &of.name)
             .chain(columns.iter().map(|of| &of.type_name))
             .for_each(|text| put_string(text.as_bytes(), &mut header));
-        let mut settings = vec![("insert_deduplicate", "1"), ("insert_distributed_sync", "1"), ("input_format_with_types_use_header", "1")];
+        let mut settings = vec![
+            ("insert_deduplicate", "1"),
+            ("insert_distributed_sync", "1"),
+            ("input_format_with_types_use_header", "1"),
+        ];
         if columns.iter().any(|of| of.type_name.contains("JSON")) {
             settings.extend([
                 ("input_format_binary_read_json_as_string", "1"),
@@ -150,22 +220,36 @@ impl ClickHouseTable {
                 ("input_format_try_infer_datetimes", "0"),
             ]);
         }
-        Ok(ClickHouseTable { columns, header, settings, is_replicated: engine.starts_with("Replicated") })
+        Ok(ClickHouseTable {
+            columns,
+            header,
+            settings,
+            is_replicated: engine.starts_with("Replicated"),
+        })
     }
 
     /// The body of an insert, which is valid only if no row is rejected.
-    pub fn encode(&self, changes: &SinkChanges, sink: &SinkWriterParams) -> Result<(Vec<u8>, Vec<(usize, Error)>)> {
+    pub fn encode(
+        &self,
+        changes: &SinkChanges,
+        sink: &SinkWriterParams,
+    ) -> Result<(Vec<u8>, Vec<(usize, Error)>)> {
         // 1.0 and 1.00 are one key, also as strings.
         let trimmed = eddyline_formats::message::with_trimmed_numbers(&changes.rows)?;
-        let columns = (0..trimmed.num_columns()).map(|at| if sink.key.contains(&at) { &trimmed } else { &changes.rows }.column(at));
-        let values = columns.map(|column| from_arrow::reader(column, ArrayOrigin::Own)).collect::<Result<Vec<_>>>()?;
+        let columns = (0..trimmed.num_columns())
+            .map(|at| if sink.key.contains(&at) { &trimmed } else { &changes.rows }.column(at));
+        let values = columns
+            .map(|column| from_arrow::reader(column, ArrayOrigin::Own))
+            .collect::<Result<Vec<_>>>()?;
         let mut body = self.header.clone();
         let mut rejected = Vec::new();
         for (row, is_delete) in changes.upserts() {
             for FilledColumn { name, type_name, of, content } in &self.columns {
                 let value = match content {
                     ColumnContent::Column(at) => values[*at](row),
-                    ColumnContent::Version => Datum::Integer(sink.version_at(changes.start() + row as i64, 1) as i64),
+                    ColumnContent::Version => {
+                        Datum::Integer(sink.version_at(changes.start() + row as i64, 1) as i64)
+                    }
                     ColumnContent::IsDeleted => Datum::Boolean(is_delete),
                 };
                 let start = body.len();
@@ -179,7 +263,12 @@ impl ClickHouseTable {
                     continue;
                 }
                 let shown: String = value.to_text()?.chars().take(100).collect();
-                rejected.push((row, rejection(format!("column \"{name}\" has type {type_name}, which cannot hold {shown} exactly"))));
+                rejected.push((
+                    row,
+                    rejection(format!(
+                        "column \"{name}\" has type {type_name}, which cannot hold {shown} exactly"
+                    )),
+                ));
                 break;
             }
         }

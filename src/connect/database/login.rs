@@ -47,7 +47,11 @@ pub(crate) struct DatabaseLogin {
 
 impl DatabaseLogin {
     /// Parses the options. The option names for host, user and database differ between sources and sinks.
-    pub fn parse(options: &mut OptionReader<'_>, dialect: DatabaseDialect, [host, user, database]: [&str; 3]) -> Result<Self> {
+    pub fn parse(
+        options: &mut OptionReader<'_>,
+        dialect: DatabaseDialect,
+        [host, user, database]: [&str; 3],
+    ) -> Result<Self> {
         let default_port = if dialect == DatabaseDialect::Postgres { 5432 } else { 3306 };
         let login = DatabaseLogin {
             certificates: TlsCertificates::parse(options)?,
@@ -56,24 +60,37 @@ impl DatabaseLogin {
             user: options.required(user, "the user to log in as")?.to_owned(),
             password: options.text("password").unwrap_or_default().to_owned(),
             database: options.required(database, "the name of the database")?.to_owned(),
-            tls: options.choice("ssl.mode", &TLS_MODES)?.or(options.choice("ssl_mode", &TLS_MODES)?).unwrap_or(TlsMode::Preferred),
+            tls: options
+                .choice("ssl.mode", &TLS_MODES)?
+                .or(options.choice("ssl_mode", &TLS_MODES)?)
+                .unwrap_or(TlsMode::Preferred),
             timeout: options.duration("timeout", Duration::from_secs(60))?,
         };
         if login.timeout < Duration::from_secs(1) {
-            return Err(invalid("timeout", options.text("timeout").unwrap_or_default(), "at least '1s'"));
+            return Err(invalid(
+                "timeout",
+                options.text("timeout").unwrap_or_default(),
+                "at least '1s'",
+            ));
         }
         if login.certificates.identity.is_some() && login.tls == TlsMode::Disabled {
-            return Err(invalid("ssl.mode", "disabled", "a mode with TLS, for the client certificate"));
+            return Err(invalid(
+                "ssl.mode",
+                "disabled",
+                "a mode with TLS, for the client certificate",
+            ));
         }
         if login.certificates.root_certificates.is_some() && login.tls < TlsMode::VerifyCa {
-            let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, "option \"ssl.root.cert\" has no effect without verification");
+            let error = Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "option \"ssl.root.cert\" has no effect without verification",
+            );
             return Err(error.with_hint("Set ssl.mode = 'verify-full' or 'verify-ca'."));
         }
         if login.tls == TlsMode::VerifyCa && dialect == DatabaseDialect::MySql {
             // mysql_async 0.37 checks the name whenever it checks the chain.
-            return Err(
-                Error::unsupported("ssl.mode = 'verify-ca' is not supported for MySQL").with_hint("Use 'verify-full' or 'required'.")
-            );
+            return Err(Error::unsupported("ssl.mode = 'verify-ca' is not supported for MySQL")
+                .with_hint("Use 'verify-full' or 'required'."));
         }
         Ok(login)
     }

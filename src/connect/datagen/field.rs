@@ -3,8 +3,9 @@
 use crate::datagen::GeneratedRowRange;
 use crate::options::{OptionReader, invalid};
 use arrow::array::{
-    ArrayRef, BinaryBuilder, BooleanArray, Date32Array, Decimal128Array, Float32Array, Float64Array, Int16Array, Int32Array, Int64Array,
-    IntervalMonthDayNanoArray, StringBuilder, Time64MicrosecondArray,
+    ArrayRef, BinaryBuilder, BooleanArray, Date32Array, Decimal128Array, Float32Array,
+    Float64Array, Int16Array, Int32Array, Int64Array, IntervalMonthDayNanoArray, StringBuilder,
+    Time64MicrosecondArray,
 };
 use arrow::datatypes::{DataType, IntervalMonthDayNano};
 use eddyline_formats::convert::{MICROS_PER_DAY, of_micros, timestamps};
@@ -81,7 +82,9 @@ impl FieldGenerator {
         // Option names are folded to lower case.
         let folded = column.name.to_lowercase();
         let name = |part: &str| format!("fields.{folded}.{part}");
-        let seed = options.parse::<u64>(&name("seed"), "a whole number")?.unwrap_or_else(|| xxh3_64(column.name.as_bytes()));
+        let seed = options
+            .parse::<u64>(&name("seed"), "a whole number")?
+            .unwrap_or_else(|| xxh3_64(column.name.as_bytes()));
         let sequence = match options.text(&name("kind")).unwrap_or("random") {
             "random" => false,
             "sequence" => true,
@@ -91,7 +94,11 @@ impl FieldGenerator {
         if matches!(generated.data_type, NUMERIC | LEGACY_NUMERIC) {
             generated.data_type = NUMBERS;
         }
-        let kind = if sequence { Self::sequence(&generated, options, &name)? } else { Self::random(&generated, options, &name)? };
+        let kind = if sequence {
+            Self::sequence(&generated, options, &name)?
+        } else {
+            Self::random(&generated, options, &name)?
+        };
         Ok(FieldGenerator {
             data_type: generated.data_type,
             column_type: column.data_type.clone(),
@@ -101,20 +108,35 @@ impl FieldGenerator {
         })
     }
 
-    fn sequence(column: &ColumnDef, options: &mut OptionReader, name: &dyn Fn(&str) -> String) -> Result<GeneratorKind> {
+    fn sequence(
+        column: &ColumnDef,
+        options: &mut OptionReader,
+        name: &dyn Fn(&str) -> String,
+    ) -> Result<GeneratorKind> {
         let numeric = matches!(
             column.data_type,
-            DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Float32 | DataType::Float64 | DataType::Decimal128(..)
+            DataType::Int16
+                | DataType::Int32
+                | DataType::Int64
+                | DataType::Float32
+                | DataType::Float64
+                | DataType::Decimal128(..)
         );
         if !numeric {
             let type_name = column.type_name();
-            return Err(invalid(&name("kind"), "sequence", &format!("'random': a {type_name} has no sequence")));
+            return Err(invalid(
+                &name("kind"),
+                "sequence",
+                &format!("'random': a {type_name} has no sequence"),
+            ));
         }
         let start = options.parse::<i64>(&name("start"), "a whole number")?.unwrap_or(0);
         let end = options.parse::<i64>(&name("end"), "a whole number")?;
         let most = integer_range(&column.data_type).map_or(i64::MAX, |(_, most)| most);
         let least = integer_range(&column.data_type).map_or(i64::MIN, |(least, _)| least);
-        if let Some(outside) = [Some(start), end].into_iter().flatten().find(|v| *v < least || *v > most) {
+        if let Some(outside) =
+            [Some(start), end].into_iter().flatten().find(|v| *v < least || *v > most)
+        {
             return Err(invalid(
                 &name(if outside == start { "start" } else { "end" }),
                 &outside.to_string(),
@@ -125,14 +147,22 @@ impl FieldGenerator {
             return Err(invalid(&name("end"), &end.to_string(), "a value that is not below start"));
         }
         // Without an end the type's largest value is the last.
-        Ok(GeneratorKind::Sequence { start, end: end.or(integer_range(&column.data_type).map(|_| most)) })
+        Ok(GeneratorKind::Sequence {
+            start,
+            end: end.or(integer_range(&column.data_type).map(|_| most)),
+        })
     }
 
-    fn random(column: &ColumnDef, options: &mut OptionReader, name: &dyn Fn(&str) -> String) -> Result<GeneratorKind> {
+    fn random(
+        column: &ColumnDef,
+        options: &mut OptionReader,
+        name: &dyn Fn(&str) -> String,
+    ) -> Result<GeneratorKind> {
         Ok(match &column.data_type {
             DataType::Boolean => GeneratorKind::Boolean,
             DataType::Int16 | DataType::Int32 | DataType::Int64 => {
-                let (least, most) = integer_range(&column.data_type).expect("an integer type has a range");
+                let (least, most) =
+                    integer_range(&column.data_type).expect("an integer type has a range");
                 let wanted = "a whole number of the column's type";
                 let min = options.parse::<i64>(&name("min"), wanted)?.unwrap_or(0);
                 let max = options.parse::<i64>(&name("max"), wanted)?.unwrap_or(DEFAULT_MAX);
@@ -147,9 +177,12 @@ impl FieldGenerator {
             DataType::Decimal128(precision, scale) => {
                 let mut bound = |part: &str, default: &str| {
                     let text = options.text(&name(part)).unwrap_or(default);
-                    parse_decimal128(text, *precision, *scale).map_err(|_| invalid(&name(part), text, "a number that fits the column"))
+                    parse_decimal128(text, *precision, *scale)
+                        .map_err(|_| invalid(&name(part), text, "a number that fits the column"))
                 };
-                let highest = "9".repeat(usize::from((i32::from(*precision) - i32::from(*scale)).clamp(1, 38) as u8));
+                let highest = "9".repeat(usize::from(
+                    (i32::from(*precision) - i32::from(*scale)).clamp(1, 38) as u8,
+                ));
                 let default = if highest.len() < 5 { highest.as_str() } else { "32767" };
                 let (min, max) = (bound("min", "0")?, bound("max", default)?);
                 ordered(name, min <= max)?;
@@ -157,19 +190,31 @@ impl FieldGenerator {
             }
             DataType::Float32 | DataType::Float64 => {
                 let min = options.parse::<f64>(&name("min"), "a number")?.unwrap_or(0.0);
-                let max = options.parse::<f64>(&name("max"), "a number")?.unwrap_or(DEFAULT_MAX as f64);
-                ordered(name, min <= max && min.is_finite() && max.is_finite() && (max - min).is_finite())?;
+                let max =
+                    options.parse::<f64>(&name("max"), "a number")?.unwrap_or(DEFAULT_MAX as f64);
+                ordered(
+                    name,
+                    min <= max && min.is_finite() && max.is_finite() && (max - min).is_finite(),
+                )?;
                 GeneratorKind::RandomFloat { min, max }
             }
             DataType::Utf8 | DataType::Binary => {
                 let length = options.number(&name("length"), 0, 10)?;
                 if length > MAX_LENGTH {
-                    return Err(invalid(&name("length"), &length.to_string(), &format!("at most {MAX_LENGTH}")));
+                    return Err(invalid(
+                        &name("length"),
+                        &length.to_string(),
+                        &format!("at most {MAX_LENGTH}"),
+                    ));
                 }
                 GeneratorKind::Text { length: length as usize }
             }
-            DataType::Time64(_) => GeneratorKind::Random { min: 0, max: i128::from(MICROS_PER_DAY - 1) },
-            DataType::Interval(_) => GeneratorKind::Random { min: 0, max: i128::from(MICROS_PER_DAY - 1) },
+            DataType::Time64(_) => {
+                GeneratorKind::Random { min: 0, max: i128::from(MICROS_PER_DAY - 1) }
+            }
+            DataType::Interval(_) => {
+                GeneratorKind::Random { min: 0, max: i128::from(MICROS_PER_DAY - 1) }
+            }
             // Dates and timestamps; other types were refused before.
             _ => Self::past(options, name)?,
         })
@@ -177,15 +222,19 @@ impl FieldGenerator {
 
     fn past(options: &mut OptionReader, name: &dyn Fn(&str) -> String) -> Result<GeneratorKind> {
         let max_past = options.duration(&name("max_past"), Duration::ZERO)?;
-        let max_past_us = i64::try_from(max_past.as_micros()).map_err(|_| invalid(&name("max_past"), "", "a shorter duration"))?;
+        let max_past_us = i64::try_from(max_past.as_micros())
+            .map_err(|_| invalid(&name("max_past"), "", "a shorter duration"))?;
         let mut base = match options.text(&name("max_past_mode")).unwrap_or("relative") {
             "absolute" => BaseTime::Start,
             "relative" => BaseTime::Row,
-            other => return Err(invalid(&name("max_past_mode"), other, "'absolute' or 'relative'")),
+            other => {
+                return Err(invalid(&name("max_past_mode"), other, "'absolute' or 'relative'"));
+            }
         };
         if let Some(text) = options.text(&name("basetime")) {
-            let at = parse_timestamp(&eddyline_types::sql_types::timestamptz(), text, Some(Zone::UTC))
-                .map_err(|_| invalid(&name("basetime"), text, "an ISO 8601 timestamp"))?;
+            let at =
+                parse_timestamp(&eddyline_types::sql_types::timestamptz(), text, Some(Zone::UTC))
+                    .map_err(|_| invalid(&name("basetime"), text, "an ISO 8601 timestamp"))?;
             base = BaseTime::Fixed(at);
         }
         Ok(GeneratorKind::Past { max_past_us, base })
@@ -194,7 +243,9 @@ impl FieldGenerator {
     /// How many rows there are, if the sequence has an end.
     pub(crate) fn rows(&self) -> Option<u64> {
         match self.kind {
-            GeneratorKind::Sequence { start, end: Some(end) } => Some(end.abs_diff(start).saturating_add(1)),
+            GeneratorKind::Sequence { start, end: Some(end) } => {
+                Some(end.abs_diff(start).saturating_add(1))
+            }
             _ => None,
         }
     }
@@ -204,27 +255,49 @@ impl FieldGenerator {
         let values = self.generated(rows)?;
         if self.column_type == NUMERIC {
             let numbers = NumericReader::new(&values)?;
-            let fit = |value: Numeric| self.modifier.map_or_else(|| Ok(value.trimmed()), |(precision, scale)| value.fit(precision, scale));
-            return numeric::collect((0..values.len()).map(|row| fit(numbers.get(row)).map(Some)), &NUMERIC);
+            let fit = |value: Numeric| {
+                self.modifier.map_or_else(
+                    || Ok(value.trimmed()),
+                    |(precision, scale)| value.fit(precision, scale),
+                )
+            };
+            return numeric::collect(
+                (0..values.len()).map(|row| fit(numbers.get(row)).map(Some)),
+                &NUMERIC,
+            );
         }
-        Ok(if self.column_type == self.data_type { values } else { arrow::compute::cast(&values, &self.column_type)? })
+        Ok(if self.column_type == self.data_type {
+            values
+        } else {
+            arrow::compute::cast(&values, &self.column_type)?
+        })
     }
 
     fn generated(&self, rows: GeneratedRowRange) -> Result<ArrayRef> {
         match &self.kind {
-            GeneratorKind::Boolean => Ok(Arc::new(BooleanArray::from(rows.numbers().map(|n| self.hash(n) & 1 == 1).collect::<Vec<_>>()))),
-            GeneratorKind::Random { min, max } => self.numbers(rows, |n| min + self.below(n, (max - min) as u128) as i128),
+            GeneratorKind::Boolean => Ok(Arc::new(BooleanArray::from(
+                rows.numbers().map(|n| self.hash(n) & 1 == 1).collect::<Vec<_>>(),
+            ))),
+            GeneratorKind::Random { min, max } => {
+                self.numbers(rows, |n| min + self.below(n, (max - min) as u128) as i128)
+            }
             GeneratorKind::Sequence { start, .. } => {
                 let scale = match self.data_type {
-                    DataType::Decimal128(_, scale) => 10i128.checked_pow(scale.max(0) as u32).unwrap_or(1),
+                    DataType::Decimal128(_, scale) => {
+                        10i128.checked_pow(scale.max(0) as u32).unwrap_or(1)
+                    }
                     _ => 1,
                 };
                 self.numbers(rows, |n| (i128::from(*start) + i128::from(n)).saturating_mul(scale))
             }
             GeneratorKind::RandomFloat { min, max } => {
-                let value = |n: u64| min + (max - min) * ((self.hash(n) >> 11) as f64 / (1u64 << 53) as f64);
+                let value = |n: u64| {
+                    min + (max - min) * ((self.hash(n) >> 11) as f64 / (1u64 << 53) as f64)
+                };
                 Ok(match self.data_type {
-                    DataType::Float32 => Arc::new(Float32Array::from_iter_values(rows.numbers().map(|n| value(n) as f32))),
+                    DataType::Float32 => Arc::new(Float32Array::from_iter_values(
+                        rows.numbers().map(|n| value(n) as f32),
+                    )),
                     _ => Arc::new(Float64Array::from_iter_values(rows.numbers().map(value))),
                 })
             }
@@ -233,7 +306,9 @@ impl FieldGenerator {
                 let micros = |n: u64| {
                     let base_us = match base {
                         BaseTime::Start => rows.base_us,
-                        BaseTime::Row => rows.base_us.saturating_add((n as f64 / rows.per_second * 1e6) as i64),
+                        BaseTime::Row => {
+                            rows.base_us.saturating_add((n as f64 / rows.per_second * 1e6) as i64)
+                        }
                         BaseTime::Fixed(at) => *at,
                     };
                     base_us.saturating_sub(self.below(n, *max_past_us as u128) as i64)
@@ -251,8 +326,12 @@ impl FieldGenerator {
             DataType::Int32 => Arc::new(Int32Array::from_iter_values(values.map(|v| v as i32))),
             DataType::Float32 => Arc::new(Float32Array::from_iter_values(values.map(|v| v as f32))),
             DataType::Float64 => Arc::new(Float64Array::from_iter_values(values.map(|v| v as f64))),
-            DataType::Decimal128(p, s) => Arc::new(Decimal128Array::from_iter_values(values).with_precision_and_scale(*p, *s)?),
-            DataType::Time64(_) => Arc::new(Time64MicrosecondArray::from_iter_values(values.map(|v| v as i64))),
+            DataType::Decimal128(p, s) => Arc::new(
+                Decimal128Array::from_iter_values(values).with_precision_and_scale(*p, *s)?,
+            ),
+            DataType::Time64(_) => {
+                Arc::new(Time64MicrosecondArray::from_iter_values(values.map(|v| v as i64)))
+            }
             DataType::Interval(_) => {
                 let values = values.map(|v| IntervalMonthDayNano::new(0, 0, v as i64 * 1000));
                 Arc::new(IntervalMonthDayNanoArray::from_iter_values(values))
@@ -298,8 +377,16 @@ impl FieldGenerator {
                 Ok(Arc::new(Date32Array::from_iter_values(days)))
             }
             DataType::Timestamp(unit, zone) => {
-                let values = rows.numbers().map(|n| of_micros(micros(n), *unit)).collect::<Option<Vec<i64>>>();
-                let values = values.ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "a generated timestamp is out of range"))?;
+                let values = rows
+                    .numbers()
+                    .map(|n| of_micros(micros(n), *unit))
+                    .collect::<Option<Vec<i64>>>();
+                let values = values.ok_or_else(|| {
+                    Error::user(
+                        SqlState::DATETIME_OVERFLOW,
+                        "a generated timestamp is out of range",
+                    )
+                })?;
                 Ok(timestamps(values.into(), None, *unit, zone.clone()))
             }
             other => Err(Error::internal(format!("datagen cannot generate times of type {other}"))),
@@ -326,7 +413,8 @@ fn ordered(name: &dyn Fn(&str) -> String, good: bool) -> Result<()> {
         return Ok(());
     }
     let message = format!("option \"{}\" is larger than \"{}\"", name("min"), name("max"));
-    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint("Without \"max\" the largest value is 32767."))
+    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
+        .with_hint("Without \"max\" the largest value is 32767."))
 }
 
 fn integer_range(data_type: &DataType) -> Option<(i64, i64)> {
@@ -359,21 +447,40 @@ mod tests {
 
     #[test]
     fn random_numbers_cover_their_range_evenly() {
-        let options = BTreeMap::from([("fields.a.min".to_owned(), "-3".to_owned()), ("fields.a.max".to_owned(), "6".to_owned())]);
-        let field = FieldGenerator::parse(&ColumnDef::new("a", DataType::Int64), &mut OptionReader::new(&options)).unwrap();
+        let options = BTreeMap::from([
+            ("fields.a.min".to_owned(), "-3".to_owned()),
+            ("fields.a.max".to_owned(), "6".to_owned()),
+        ]);
+        let field = FieldGenerator::parse(
+            &ColumnDef::new("a", DataType::Int64),
+            &mut OptionReader::new(&options),
+        )
+        .unwrap();
         let array = field.array(rows(100_000)).unwrap();
         let mut counts = [0u32; 10];
-        array.as_primitive::<Int64Type>().values().iter().for_each(|v| counts[(v + 3) as usize] += 1);
+        array
+            .as_primitive::<Int64Type>()
+            .values()
+            .iter()
+            .for_each(|v| counts[(v + 3) as usize] += 1);
         assert!(counts.iter().all(|c| (9_500..10_500).contains(c)), "{counts:?}");
     }
 
     #[test]
     fn the_whole_range_of_bigint_is_allowed() {
-        let options =
-            BTreeMap::from([("fields.a.min".to_owned(), i64::MIN.to_string()), ("fields.a.max".to_owned(), i64::MAX.to_string())]);
-        let field = FieldGenerator::parse(&ColumnDef::new("a", DataType::Int64), &mut OptionReader::new(&options)).unwrap();
+        let options = BTreeMap::from([
+            ("fields.a.min".to_owned(), i64::MIN.to_string()),
+            ("fields.a.max".to_owned(), i64::MAX.to_string()),
+        ]);
+        let field = FieldGenerator::parse(
+            &ColumnDef::new("a", DataType::Int64),
+            &mut OptionReader::new(&options),
+        )
+        .unwrap();
         let array = field.array(rows(1000)).unwrap();
         let values = array.as_primitive::<Int64Type>().values();
-        assert!(values.iter().any(|v| *v < i64::MIN / 2) && values.iter().any(|v| *v > i64::MAX / 2));
+        assert!(
+            values.iter().any(|v| *v < i64::MIN / 2) && values.iter().any(|v| *v > i64::MAX / 2)
+        );
     }
 }

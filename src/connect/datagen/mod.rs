@@ -52,7 +52,9 @@ impl DatagenSpec {
     /// Reads and checks the options.
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         check_types(&spec.columns)?;
-        if !matches!(spec.format.as_str(), "" | "plain" | "native") || !matches!(spec.encode.as_str(), "" | "json" | "native") {
+        if !matches!(spec.format.as_str(), "" | "plain" | "native")
+            || !matches!(spec.encode.as_str(), "" | "json" | "native")
+        {
             return Err(Error::user(
                 SqlState::INVALID_PARAMETER_VALUE,
                 "connector \"datagen\" generates rows and does not support this format",
@@ -63,7 +65,11 @@ impl DatagenSpec {
         let mut options = OptionReader::new(&spec.options);
         let per_second = options.number("datagen.rows.per.second", 1, 5000)? as f64;
         let splits = options.splits("datagen.split.num")?;
-        let fields = spec.columns.iter().map(|c| FieldGenerator::parse(c, &mut options)).collect::<Result<Vec<_>>>()?;
+        let fields = spec
+            .columns
+            .iter()
+            .map(|c| FieldGenerator::parse(c, &mut options))
+            .collect::<Result<Vec<_>>>()?;
         options.finish("connector \"datagen\"")?;
         let rows = fields.iter().filter_map(FieldGenerator::rows).min();
         Ok(DatagenSpec { schema: schema_of(&spec.columns), fields, per_second, splits, rows })
@@ -99,8 +105,11 @@ impl DatagenReader {
         for split in (0..datagen.splits).filter(|s| is_split_of(&s.to_string(), index, count)) {
             let offset = match offsets.get(&split.to_string()) {
                 None => SplitOffset { next: 0, base_us: now },
-                Some(text) => serde_json::from_str(text)
-                    .map_err(|e| Error::corruption(format!("the offset of datagen split {split} cannot be read: {e}")))?,
+                Some(text) => serde_json::from_str(text).map_err(|e| {
+                    Error::corruption(format!(
+                        "the offset of datagen split {split} cannot be read: {e}"
+                    ))
+                })?,
             };
             splits.push((split, offset));
         }
@@ -111,16 +120,22 @@ impl DatagenReader {
 
     /// The total row count of a split.
     fn rows_of(&self, split: u64) -> u64 {
-        self.datagen.rows.map_or(u64::MAX, |rows| rows.saturating_sub(split).div_ceil(self.datagen.splits))
+        self.datagen
+            .rows
+            .map_or(u64::MAX, |rows| rows.saturating_sub(split).div_ceil(self.datagen.splits))
     }
 }
 
 #[async_trait]
 impl SourceReader for DatagenReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
-        let left = |r: &Self, (split, offset): (u64, SplitOffset)| r.rows_of(split).saturating_sub(offset.next);
+        let left = |r: &Self, (split, offset): (u64, SplitOffset)| {
+            r.rows_of(split).saturating_sub(offset.next)
+        };
         // The split that is furthest behind, so that all advance alike.
-        let at = (0..self.splits.len()).filter(|&i| left(self, self.splits[i]) > 0).min_by_key(|&i| self.splits[i].1.next);
+        let at = (0..self.splits.len())
+            .filter(|&i| left(self, self.splits[i]) > 0)
+            .min_by_key(|&i| self.splits[i].1.next);
         let Some(at) = at else { return Ok(None) };
         let due = self.pace.due(max_rows).await;
         // No await follows, which keeps the call cancel-safe.
@@ -138,16 +153,26 @@ impl SourceReader for DatagenReader {
         self.splits[at].1 = offset;
         self.pace.give(count);
         let text = serde_json::to_string(&offset).expect("two numbers have a JSON form");
-        let backlog = self.splits.iter().filter(|split| left(self, **split) > 0).map(|(split, _)| split);
-        Ok(Some(SourceBatch::new(rows, vec![], Offsets::from([(split.to_string(), text)])).with_backlog(backlog)))
+        let backlog =
+            self.splits.iter().filter(|split| left(self, **split) > 0).map(|(split, _)| split);
+        Ok(Some(
+            SourceBatch::new(rows, vec![], Offsets::from([(split.to_string(), text)]))
+                .with_backlog(backlog),
+        ))
     }
 }
 
 /// Refuses columns that no generator can fill.
 pub(crate) fn check_types(columns: &[eddyline_protocol::ColumnDef]) -> Result<()> {
-    let is_refused = |c: &&eddyline_protocol::ColumnDef| c.data_type.is_nested() || c.declared.as_ref().is_some_and(|of| of.has_enum());
+    let is_refused = |c: &&eddyline_protocol::ColumnDef| {
+        c.data_type.is_nested() || c.declared.as_ref().is_some_and(|of| of.has_enum())
+    };
     let Some(column) = columns.iter().find(is_refused) else { return Ok(()) };
-    let message = format!("column \"{}\" has type {}, which cannot be generated", column.name, column.type_name());
+    let message = format!(
+        "column \"{}\" has type {}, which cannot be generated",
+        column.name,
+        column.type_name()
+    );
     Err(Error::user(eddyline_types::SqlState::INVALID_PARAMETER_VALUE, message))
 }
 
@@ -163,7 +188,11 @@ mod tests {
         ConnectorSpec {
             has_watermark: false,
             connector: "datagen".into(),
-            options: options.iter().map(|(k, v)| (k.to_string(), v.to_string())).chain([("connector".into(), "datagen".into())]).collect(),
+            options: options
+                .iter()
+                .map(|(k, v)| (k.to_string(), v.to_string()))
+                .chain([("connector".into(), "datagen".into())])
+                .collect(),
             format: "plain".into(),
             encode: "json".into(),
             encode_options: BTreeMap::new(),
@@ -194,19 +223,28 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn a_restart_goes_on_with_the_next_row_and_gives_the_same_rows() {
-        let spec = spec(&all_types(), &[("datagen.rows.per.second", "1000000"), ("fields.i8.kind", "sequence"), ("fields.i8.start", "5")]);
+        let spec = spec(
+            &all_types(),
+            &[
+                ("datagen.rows.per.second", "1000000"),
+                ("fields.i8.kind", "sequence"),
+                ("fields.i8.start", "5"),
+            ],
+        );
         let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, Offsets::new())).unwrap();
         let first = reader.next(10).await.unwrap().unwrap();
         assert_eq!(first.rows.num_rows(), 10);
         let second = reader.next(10).await.unwrap().unwrap();
-        let mut again = crate::open(&spec, crate::ReaderStart::new(0, 1, first.offsets.clone())).unwrap();
+        let mut again =
+            crate::open(&spec, crate::ReaderStart::new(0, 1, first.offsets.clone())).unwrap();
         let replayed = again.next(10).await.unwrap().unwrap();
         assert_eq!(replayed.rows, second.rows);
         assert_eq!(replayed.offsets, second.offsets);
         let sequence = second.rows.column_by_name("i8").unwrap().as_primitive::<Int64Type>();
         assert_eq!((sequence.value(0), sequence.value(9)), (15, 24));
         let now = clock::unix_micros() as i64;
-        let times = first.rows.column_by_name("ts").unwrap().as_primitive::<TimestampMicrosecondType>();
+        let times =
+            first.rows.column_by_name("ts").unwrap().as_primitive::<TimestampMicrosecondType>();
         assert!(times.values().iter().all(|t| *t <= now && *t > now - 86_400_000_000 - 10_000_000));
     }
 
@@ -222,7 +260,8 @@ mod tests {
         let spec = spec(&[("id", DataType::Int64)], &options);
         let mut seen = vec![];
         for index in 0..2 {
-            let mut reader = crate::open(&spec, crate::ReaderStart::new(index, 2, Offsets::new())).unwrap();
+            let mut reader =
+                crate::open(&spec, crate::ReaderStart::new(index, 2, Offsets::new())).unwrap();
             while let Some(batch) = reader.next(64).await.unwrap() {
                 seen.extend_from_slice(batch.rows.column(0).as_primitive::<Int64Type>().values());
             }
@@ -233,7 +272,11 @@ mod tests {
 
     #[test]
     fn wrong_options_are_named() {
-        let columns = [("user_id", DataType::Int64), ("url", DataType::Utf8), ("ts", DataType::Timestamp(TimeUnit::Microsecond, None))];
+        let columns = [
+            ("user_id", DataType::Int64),
+            ("url", DataType::Utf8),
+            ("ts", DataType::Timestamp(TimeUnit::Microsecond, None)),
+        ];
         for (name, value, part) in [
             ("fields.nobody.min", "1", "\"fields.nobody.min\""),
             ("fields.user_id.mim", "1", "\"fields.user_id.mim\""),
@@ -251,8 +294,18 @@ mod tests {
             assert!(error.message().contains(part), "{name}: {error}");
             assert_eq!(error.sqlstate(), SqlState::INVALID_PARAMETER_VALUE);
         }
-        assert!(crate::validate(&spec(&columns, &[("fields.user_id.min", "1"), ("fields.user_id.max", "1000")])).is_ok());
-        let list = DataType::List(std::sync::Arc::new(arrow::datatypes::Field::new("item", DataType::Int32, true)));
+        assert!(
+            crate::validate(&spec(
+                &columns,
+                &[("fields.user_id.min", "1"), ("fields.user_id.max", "1000")]
+            ))
+            .is_ok()
+        );
+        let list = DataType::List(std::sync::Arc::new(arrow::datatypes::Field::new(
+            "item",
+            DataType::Int32,
+            true,
+        )));
         assert!(crate::validate(&spec(&[("l", list)], &[])).is_err());
     }
 }

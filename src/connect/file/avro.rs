@@ -45,13 +45,23 @@ fn cut() -> Error {
 
 impl AvroFile {
     /// The inner error means that the file is not an Avro container for these columns. `None` means that its header is incomplete.
-    pub(super) async fn open(opener: &FileOpener, mut state: FileOffset, mut head: Bytes) -> Result<Result<Option<Self>>> {
+    pub(super) async fn open(
+        opener: &FileOpener,
+        mut state: FileOffset,
+        mut head: Bytes,
+    ) -> Result<Result<Option<Self>>> {
         let columns = RowBatchBuilder::new(&opener.columns, &opener.defaults);
         let container = loop {
             match AvroContainer::open(&head, columns.names()) {
                 Ok(Some(container)) => break container,
-                Ok(None) if head.len() as u64 >= state.size.min(opener.spec.max_record_bytes as u64) => {
-                    return Ok(if opener.spec.mode == FileReadMode::Append { Ok(None) } else { Err(cut()) });
+                Ok(None)
+                    if head.len() as u64 >= state.size.min(opener.spec.max_record_bytes as u64) =>
+                {
+                    return Ok(if opener.spec.mode == FileReadMode::Append {
+                        Ok(None)
+                    } else {
+                        Err(cut())
+                    });
                 }
                 Ok(None) => match opener.read(0..state.size.min(head.len() as u64 * 4)).await? {
                     Some(more) => head = more,
@@ -65,14 +75,23 @@ impl AvroFile {
             errors.extend(opener.detect_date_order(&mut state).await?);
         }
         if state.at == 0 {
-            let is_filled = |column: usize| container.reader.fills(column) || opener.columns.len() == 1 && !container.reader.has_records();
+            let is_filled = |column: usize| {
+                container.reader.fills(column)
+                    || opener.columns.len() == 1 && !container.reader.has_records()
+            };
             if !(0..opener.columns.len()).any(is_filled) {
-                return Ok(Err(Error::user(SqlState::DATA_EXCEPTION, "the file has none of the columns")));
+                return Ok(Err(Error::user(
+                    SqlState::DATA_EXCEPTION,
+                    "the file has none of the columns",
+                )));
             }
             errors.extend(opener.missing_columns(is_filled, &container.reader.field_names(), None));
             (state.at, state.line) = (container.header_bytes as u64, 1);
         }
-        let (buffer, budget) = (head.slice((state.at as usize).min(head.len())..), opener.spec.decompression_limit(state.size));
+        let (buffer, budget) = (
+            head.slice((state.at as usize).min(head.len())..),
+            opener.spec.decompression_limit(state.size),
+        );
         Ok(Ok(Some(AvroFile {
             opener: opener.clone(),
             container,
@@ -92,7 +111,11 @@ impl AvroFile {
             return Ok(None);
         }
         let mut blocks = 0;
-        while self.columns.rows() < max_rows.max(1) && self.errors.len() < MAX_RECORDS_PER_EPOCH && !self.state.done && blocks < 1000 {
+        while self.columns.rows() < max_rows.max(1)
+            && self.errors.len() < MAX_RECORDS_PER_EPOCH
+            && !self.state.done
+            && blocks < 1000
+        {
             let step = match (self.block.is_some(), self.missing()) {
                 (true, _) => self.record(),
                 (false, Ok(None)) if self.state.at >= self.state.size => {
@@ -109,21 +132,32 @@ impl AvroFile {
             };
             match step {
                 Ok(()) => {}
-                Err(error) if self.opener.spec.mode == FileReadMode::Append && error.message() == cut().message() => self.state.done = true,
+                Err(error)
+                    if self.opener.spec.mode == FileReadMode::Append
+                        && error.message() == cut().message() =>
+                {
+                    self.state.done = true
+                }
                 Err(error) => {
                     // A truncated file may still be being written; reading resumes when it grows.
-                    (self.state.done, self.state.abandoned) = (true, error.message() != cut().message());
+                    (self.state.done, self.state.abandoned) =
+                        (true, error.message() != cut().message());
                     self.errors.push(self.opener.record(&with_limit_hint(error)));
                 }
             }
         }
         let offsets = Offsets::from([(self.opener.split(), self.state.to_text())]);
-        Ok(Some(SourceBatch::new(self.columns.finish()?, std::mem::take(&mut self.errors), offsets)))
+        Ok(Some(SourceBatch::new(
+            self.columns.finish()?,
+            std::mem::take(&mut self.errors),
+            offsets,
+        )))
     }
 
     /// The offset to fetch up to for the next block; `None` if the block is buffered or the file has ended.
     fn missing(&self) -> Result<Option<u64>> {
-        let (left, known) = (self.state.size.saturating_sub(self.state.at), self.buffer.len() as u64);
+        let (left, known) =
+            (self.state.size.saturating_sub(self.state.at), self.buffer.len() as u64);
         if left == 0 || self.block.is_some() {
             return Ok(None);
         }
@@ -142,7 +176,10 @@ impl AvroFile {
     async fn fetch(&mut self, end: u64) -> Result<Result<()>> {
         let (opener, start) = (self.opener.clone(), self.state.at);
         self.pending.start("read a file", || async move { opener.read(start..end).await });
-        let bytes = self.pending.wait().await??.ok_or_else(|| Error::user(SqlState::IO_ERROR, "the file vanished while it was read"));
+        let bytes =
+            self.pending.wait().await??.ok_or_else(|| {
+                Error::user(SqlState::IO_ERROR, "the file vanished while it was read")
+            });
         Ok(bytes.map(|bytes| self.buffer = bytes))
     }
 
@@ -169,15 +206,25 @@ impl AvroFile {
         }
         let (reader, mut left) = (&self.container.reader, None);
         let order = self.opener.spec.date_order.or(self.state.date_order()).unwrap_or_default();
-        let decoded = reader.record(&block.records).map_err(record_error).and_then(|record| match record {
-            Some(record) => self.columns.append(|row| order.scope(|| record.fill(row)).map(|rest| left = Some(rest))),
-            None => Ok(()),
-        });
+        let decoded =
+            reader.record(&block.records).map_err(record_error).and_then(|record| match record {
+                Some(record) => self
+                    .columns
+                    .append(|row| order.scope(|| record.fill(row)).map(|rest| left = Some(rest))),
+                None => Ok(()),
+            });
         // Without its length the later records cannot be found.
-        let length = left.map_or_else(|| reader.length(&block.records), |left| Ok(block.records.len() - left))?;
+        let length = left
+            .map_or_else(|| reader.length(&block.records), |left| Ok(block.records.len() - left))?;
         if let Err((error, column)) = decoded {
             let position = serde_json::json!({ "file": self.opener.split(), "byte": self.state.at, "row": self.state.line });
-            self.errors.push(error_at(&position, "decode", &error, column, Some(&block.records[..length])));
+            self.errors.push(error_at(
+                &position,
+                "decode",
+                &error,
+                column,
+                Some(&block.records[..length]),
+            ));
         }
         block.records.advance(length);
         self.state.line += 1;

@@ -17,9 +17,17 @@ pub(super) fn columns() -> Vec<ColumnDef> {
     ]
 }
 
-pub(super) fn spec(path: &str, encode: &str, options: &[(&str, &str)], encode_options: &[(&str, &str)]) -> ConnectorSpec {
-    let map = |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect::<BTreeMap<_, _>>();
-    let mut all = map(&[("connector", "file"), ("path", path), ("settle", "0s"), ("poll_interval", "5ms")]);
+pub(super) fn spec(
+    path: &str,
+    encode: &str,
+    options: &[(&str, &str)],
+    encode_options: &[(&str, &str)],
+) -> ConnectorSpec {
+    let map = |pairs: &[(&str, &str)]| {
+        pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect::<BTreeMap<_, _>>()
+    };
+    let mut all =
+        map(&[("connector", "file"), ("path", path), ("settle", "0s"), ("poll_interval", "5ms")]);
     all.extend(map(options));
     ConnectorSpec {
         has_watermark: false,
@@ -34,7 +42,10 @@ pub(super) fn spec(path: &str, encode: &str, options: &[(&str, &str)], encode_op
 }
 
 /// Everything that a bounded source gives.
-pub(super) async fn read_all(spec: &ConnectorSpec, offsets: Offsets) -> (Vec<SourceBatch>, Offsets) {
+pub(super) async fn read_all(
+    spec: &ConnectorSpec,
+    offsets: Offsets,
+) -> (Vec<SourceBatch>, Offsets) {
     let mut reader = crate::open(spec, crate::ReaderStart::new(0, 1, offsets.clone())).unwrap();
     let (mut batches, mut after) = (vec![], offsets);
     while let Some(batch) = reader.next(3).await.unwrap() {
@@ -47,9 +58,14 @@ pub(super) async fn read_all(spec: &ConnectorSpec, offsets: Offsets) -> (Vec<Sou
 pub(super) fn rows(batches: &[SourceBatch]) -> Vec<String> {
     let mut out = vec![];
     for batch in batches {
-        let (id, name) = (batch.rows.column(0).as_primitive::<Int32Type>(), batch.rows.column(1).as_string::<i32>());
-        let (amount, at) =
-            (batch.rows.column(2).as_primitive::<Decimal128Type>(), batch.rows.column(3).as_primitive::<TimestampMicrosecondType>());
+        let (id, name) = (
+            batch.rows.column(0).as_primitive::<Int32Type>(),
+            batch.rows.column(1).as_string::<i32>(),
+        );
+        let (amount, at) = (
+            batch.rows.column(2).as_primitive::<Decimal128Type>(),
+            batch.rows.column(3).as_primitive::<TimestampMicrosecondType>(),
+        );
         for i in 0..batch.rows.num_rows() {
             let show = |null: bool, text: String| if null { "NULL".to_owned() } else { text };
             out.push(format!(
@@ -57,7 +73,10 @@ pub(super) fn rows(batches: &[SourceBatch]) -> Vec<String> {
                 show(id.is_null(i), id.value(i).to_string()),
                 show(name.is_null(i), name.value(i).to_owned()),
                 show(amount.is_null(i), amount.value_as_string(i)),
-                show(at.is_null(i), at.value_as_datetime(i).map(|t| t.to_string()).unwrap_or_default()),
+                show(
+                    at.is_null(i),
+                    at.value_as_datetime(i).map(|t| t.to_string()).unwrap_or_default()
+                ),
             ));
         }
     }
@@ -76,17 +95,23 @@ fn data(name: &str) -> PathBuf {
 async fn read(name: &str) -> (Vec<String>, Vec<String>) {
     let encode = if name.ends_with(".csv") { "csv" } else { "json" };
     let path = data(name);
-    let (batches, after) = read_all(&spec(path.to_str().unwrap(), encode, &[("bounded", "true")], &[]), Offsets::new()).await;
+    let (batches, after) = read_all(
+        &spec(path.to_str().unwrap(), encode, &[("bounded", "true")], &[]),
+        Offsets::new(),
+    )
+    .await;
     let errors = errors(&batches);
     let lines = errors.iter().map(|e| {
-        let position: serde_json::Value = serde_json::from_str(e.source_position.as_ref().unwrap()).unwrap();
+        let position: serde_json::Value =
+            serde_json::from_str(e.source_position.as_ref().unwrap()).unwrap();
         assert_eq!(position["file"], path.to_str().unwrap());
         assert_eq!(e.kind, "decode");
         assert!(e.payload.as_ref().is_some_and(|p| !p.is_empty()), "{e:?}");
         format!("{}: {}", position["line"], e.message)
     });
     // A second reader at the offsets after everything has nothing to give.
-    let (again, _) = read_all(&spec(path.to_str().unwrap(), encode, &[("bounded", "true")], &[]), after).await;
+    let (again, _) =
+        read_all(&spec(path.to_str().unwrap(), encode, &[("bounded", "true")], &[]), after).await;
     assert!(again.iter().all(|b| b.rows.num_rows() == 0 && b.errors.is_empty()));
     (rows(&batches), lines.collect())
 }
@@ -111,7 +136,12 @@ async fn csv_files() {
     check("clean.csv", &[ALPHA, BETA], &[]).await;
     check("crlf-bom.csv", &[ALPHA, BETA], &[]).await;
     check("no-final-newline.csv", &[ALPHA, BETA], &[]).await;
-    check("quoted-newline.csv", &["1|two\nlines|1.00|2024-01-01 00:00:00", "2|comma, quote \"|2.00|2024-01-02 00:00:00"], &[]).await;
+    check(
+        "quoted-newline.csv",
+        &["1|two\nlines|1.00|2024-01-01 00:00:00", "2|comma, quote \"|2.00|2024-01-02 00:00:00"],
+        &[],
+    )
+    .await;
     check("missing-column.csv", &[ALPHA, GAMMA], &["3: missing data+2 of 4"]).await;
     check("extra-column.csv", &[ALPHA, GAMMA], &["3: extra data+surprise"]).await;
     let bad = [
@@ -136,22 +166,31 @@ async fn ndjson_files() {
         "5|dup|100.00|2024-01-04 00:00:00",
         "7|é😀|0.00|2024-01-07 00:00:00",
     ];
-    check("mixed.ndjson", &rows, &["4: json", "6: column \"name\"+array", "7: one JSON object"]).await;
+    check("mixed.ndjson", &rows, &["4: json", "6: column \"name\"+array", "7: one JSON object"])
+        .await;
     // The file is final, so its last line is a record and a broken one.
     check("unterminated.ndjson", &[ALPHA], &["2: inside a string"]).await;
 }
 
 /// Reads an unbounded source until the expected rows and errors arrive, then briefly checks for extra ones.
-async fn drain(reader: &mut dyn SourceReader, want_rows: usize, want_errors: usize) -> Vec<SourceBatch> {
+async fn drain(
+    reader: &mut dyn SourceReader,
+    want_rows: usize,
+    want_errors: usize,
+) -> Vec<SourceBatch> {
     let mut out: Vec<SourceBatch> = vec![];
     loop {
-        let (rows, errors) = out.iter().fold((0, 0), |(r, e), b| (r + b.rows.num_rows(), e + b.errors.len()));
+        let (rows, errors) =
+            out.iter().fold((0, 0), |(r, e), b| (r + b.rows.num_rows(), e + b.errors.len()));
         let complete = rows >= want_rows && errors >= want_errors;
         let patience = Duration::from_millis(if complete { 100 } else { 30_000 });
         match eddyline_env::clock::timeout(patience, reader.next(100)).await {
             Some(batch) => out.push(batch.unwrap().expect("the source has no end")),
             None => {
-                assert!(complete, "{rows} rows and {errors} errors of {want_rows} and {want_errors} came");
+                assert!(
+                    complete,
+                    "{rows} rows and {errors} errors of {want_rows} and {want_errors} came"
+                );
                 return out;
             }
         }
@@ -198,10 +237,14 @@ async fn new_files_are_picked_up_and_rewritten_ones_are_recorded() {
     let spec = spec(path.to_str().unwrap(), "csv", &[], &[]);
     let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, Offsets::new())).unwrap();
     assert!(
-        drain(&mut *reader, 0, 0).await.iter().all(|batch| batch.is_caught_up && batch.rows.num_rows() == 0 && batch.errors.is_empty())
+        drain(&mut *reader, 0, 0).await.iter().all(|batch| batch.is_caught_up
+            && batch.rows.num_rows() == 0
+            && batch.errors.is_empty())
     );
     let mut offsets = Offsets::new();
-    for (n, name) in ["clean.csv", "reordered-header.csv", "missing-column.csv"].into_iter().enumerate() {
+    for (n, name) in
+        ["clean.csv", "reordered-header.csv", "missing-column.csv"].into_iter().enumerate()
+    {
         std::fs::copy(data(name), folder.path().join(format!("{n}.csv"))).unwrap();
         let batches = drain(&mut *reader, [2, 1, 2][n], [0, 0, 1][n]).await;
         assert_eq!(rows(&batches).len(), [2, 1, 2][n], "{name}");
@@ -223,25 +266,38 @@ async fn headers_nulls_and_limits() {
     let read = async |text: &str, options: &[(&str, &str)], encode: &[(&str, &str)]| {
         let path = folder.path().join("x.csv");
         std::fs::write(&path, text).unwrap();
-        let options: Vec<_> = [("bounded", "true")].into_iter().chain(options.iter().copied()).collect();
-        let (batches, _) = read_all(&spec(path.to_str().unwrap(), "csv", &options, encode), Offsets::new()).await;
+        let options: Vec<_> =
+            [("bounded", "true")].into_iter().chain(options.iter().copied()).collect();
+        let (batches, _) =
+            read_all(&spec(path.to_str().unwrap(), "csv", &options, encode), Offsets::new()).await;
         (rows(&batches), errors(&batches).into_iter().map(|e| e.message).collect::<Vec<_>>())
     };
-    let (rows, errors) =
-        read("1;NA;1;NA\n\n2;\"NA\";NA;\n3;a;1;\"NA\"\n", &[], &[("header", "false"), ("delimiter", ";"), ("null", "NA")]).await;
+    let (rows, errors) = read(
+        "1;NA;1;NA\n\n2;\"NA\";NA;\n3;a;1;\"NA\"\n",
+        &[],
+        &[("header", "false"), ("delimiter", ";"), ("null", "NA")],
+    )
+    .await;
     assert_eq!(rows, ["1|NULL|1.00|NULL", "2|NA|NULL|NULL"]);
     assert!(errors[0].contains("invalid input syntax for type timestamp: \"NA\""), "{errors:?}");
     let (rows, errors) = read("1,a,,\n", &[], &[]).await;
     assert!(rows.is_empty() && errors.len() == 1 && errors[0].contains("header"), "{errors:?}");
     let (rows, errors) = read("ID,Name,other\n1,a,x\n2,b,y\n", &[], &[]).await;
     assert_eq!(rows, ["1|a|NULL|NULL", "2|b|NULL|NULL"]);
-    assert!(errors.len() == 2 && errors[0].contains("\"amount\"") && errors[1].contains("\"at\""), "{errors:?}");
+    assert!(
+        errors.len() == 2 && errors[0].contains("\"amount\"") && errors[1].contains("\"at\""),
+        "{errors:?}"
+    );
     // The 300 kB field of the shared case, with and without room for it.
-    let long = format!("id,name,amount,at\n1,{},1.00,2024-01-01 00:00:00\n2,b,2,\n", "z".repeat(300_000));
+    let long =
+        format!("id,name,amount,at\n1,{},1.00,2024-01-01 00:00:00\n2,b,2,\n", "z".repeat(300_000));
     assert_eq!(read(&long, &[], &[]).await.0.len(), 2);
     let (rows, errors) = read(&long, &[("max_record_bytes", "1000")], &[]).await;
     assert_eq!(rows, ["2|b|2.00|NULL"]);
-    assert_eq!(errors, ["the record is longer than 1000 bytes. Raise option \"max_record_bytes\"."]);
+    assert_eq!(
+        errors,
+        ["the record is longer than 1000 bytes. Raise option \"max_record_bytes\"."]
+    );
     // An open quote swallows at most the limit; the lines behind it are read.
     let open = format!("id,name,amount,at\n1,\"open,1,\n{}", "3,c,3,\n".repeat(500));
     let (rows, errors) = read(&open, &[("max_record_bytes", "1000")], &[]).await;

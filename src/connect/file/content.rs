@@ -28,11 +28,14 @@ impl FileContent {
     pub(super) async fn next(&mut self) -> Result<Result<Bytes>> {
         loop {
             if self.input.is_empty() && !self.unfetched.is_empty() {
-                let range = self.unfetched.start..self.unfetched.end.min(self.unfetched.start + RANGE_BYTES);
+                let range = self.unfetched.start
+                    ..self.unfetched.end.min(self.unfetched.start + RANGE_BYTES);
                 self.unfetched.start = range.end;
                 self.input = match fetch(&self.store, &self.name, range).await? {
                     FetchedRange::Bytes(bytes) => bytes,
-                    FetchedRange::Gone(why) => return Ok(Err(Error::user(SqlState::IO_ERROR, why))),
+                    FetchedRange::Gone(why) => {
+                        return Ok(Err(Error::user(SqlState::IO_ERROR, why)));
+                    }
                 };
             }
             let mut piece = match self.transcode() {
@@ -50,7 +53,9 @@ impl FileContent {
     }
 
     fn transcode(&mut self) -> Result<Bytes> {
-        let Some(transcoder) = &mut self.transcoder else { return Ok(std::mem::take(&mut self.input)) };
+        let Some(transcoder) = &mut self.transcoder else {
+            return Ok(std::mem::take(&mut self.input));
+        };
         let mut out = Vec::new();
         while !self.input.is_empty() && (out.len() as u64) < RANGE_BYTES {
             let read = transcoder.step(&self.input, &mut out)?;

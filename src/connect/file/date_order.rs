@@ -44,12 +44,19 @@ pub(super) struct KnownDateOrders {
 impl KnownDateOrders {
     /// `offsets` are those of all shards.
     pub(super) fn of_source(source: &ConnectorSpec, offsets: &Offsets) -> Self {
+        let saved = offsets
+            .iter()
+            .filter_map(|(split, text)| FileOffset::parse(split, text).ok())
+            .filter(|offset| offset.day_first.is_some());
         let saved =
-            offsets.iter().filter_map(|(split, text)| FileOffset::parse(split, text).ok()).filter(|offset| offset.day_first.is_some());
-        let saved = saved.max_by_key(|offset| offset.modified).and_then(|offset| offset.date_order());
+            saved.max_by_key(|offset| offset.modified).and_then(|offset| offset.date_order());
         let mut shared = SHARED_ORDERS.lock();
         shared.retain(|(_, order)| order.strong_count() > 0);
-        let last = shared.iter().filter(|(other, _)| other == source).find_map(|(_, order)| order.upgrade()).unwrap_or_default();
+        let last = shared
+            .iter()
+            .filter(|(other, _)| other == source)
+            .find_map(|(_, order)| order.upgrade())
+            .unwrap_or_default();
         shared.push((source.clone(), Arc::downgrade(&last)));
         if let Some(order) = saved {
             last.lock().get_or_insert(order);
@@ -66,9 +73,14 @@ impl FileOpener {
         decoder: &mut TextDecoder,
         state: &mut FileOffset,
     ) -> Result<Option<ErrorRecord>> {
-        let is_iso = |text: &[u8]| matches!(text, [b'1' | b'2', _, _, b'0'..=b'9', b'-', b'0' | b'1', _, b'-']);
-        let is_representative = || head.bytes.len() as u64 >= head.size || head.bytes.windows(8).any(is_iso);
-        if !self.columns.iter().any(|column| has_dates(&column.data_type)) || !DateEvidence::may_be_in(&head.bytes) && is_representative() {
+        let is_iso = |text: &[u8]| {
+            matches!(text, [b'1' | b'2', _, _, b'0'..=b'9', b'-', b'0' | b'1', _, b'-'])
+        };
+        let is_representative =
+            || head.bytes.len() as u64 >= head.size || head.bytes.windows(8).any(is_iso);
+        if !self.columns.iter().any(|column| has_dates(&column.data_type))
+            || !DateEvidence::may_be_in(&head.bytes) && is_representative()
+        {
             return Ok(None);
         }
         let warning = self.detect_date_order(state).await?;
@@ -83,13 +95,21 @@ impl FileOpener {
     /// Whether a text field fills a date column, given the names and SQL types of a binary file's fields.
     pub(super) fn has_dates_as_text(&self, fields: &[(String, String)]) -> bool {
         let texts = BTreeSet::from_iter(
-            fields.iter().filter(|(_, of)| ["text", "varchar"].contains(&&*of.to_lowercase())).map(|(name, _)| column_name(name)),
+            fields
+                .iter()
+                .filter(|(_, of)| ["text", "varchar"].contains(&&*of.to_lowercase()))
+                .map(|(name, _)| column_name(name)),
         );
-        self.columns.iter().any(|column| has_dates(&column.data_type) && texts.contains(&column_name(&column.name)))
+        self.columns.iter().any(|column| {
+            has_dates(&column.data_type) && texts.contains(&column_name(&column.name))
+        })
     }
 
     /// Notes the order in the offset, unless the options give it. Returns a warning if it stays unknown, and the month is taken to come first.
-    pub(super) async fn detect_date_order(&self, state: &mut FileOffset) -> Result<Option<ErrorRecord>> {
+    pub(super) async fn detect_date_order(
+        &self,
+        state: &mut FileOffset,
+    ) -> Result<Option<ErrorRecord>> {
         if self.spec.date_order.is_some() || state.day_first.is_some() {
             return Ok(None);
         }
@@ -100,15 +120,17 @@ impl FileOpener {
         }
         known.tailed.extend((self.spec.mode == FileReadMode::Append).then(|| self.name.clone()));
         let hint = "Set the option date_order to 'dmy', 'mdy' or 'ymd'. Without it, a source reads the month first.";
-        Ok(order
-            .err()
-            .filter(|_| state.at == 0)
-            .map(|error| decode_error("decode", &error.with_hint(hint), None, &self.split(), None, None)))
+        Ok(order.err().filter(|_| state.at == 0).map(|error| {
+            decode_error("decode", &error.with_hint(hint), None, &self.split(), None, None)
+        }))
     }
 
     /// The inner error says that it is ambiguous.
     async fn date_order(&self) -> Result<Result<Option<DateOrder>>> {
-        let start = self.saved.clone().filter(|_| self.store.date_orders.lock().tailed.contains(&self.name));
+        let start = self
+            .saved
+            .clone()
+            .filter(|_| self.store.date_orders.lock().tailed.contains(&self.name));
         let mut evidence = DateEvidence::default();
         self.observe_dates(&self.name, start, usize::MAX, &mut evidence).await?;
         if evidence.order().is_ok() || evidence.is_conclusive() {
@@ -117,7 +139,13 @@ impl FileOpener {
         if let order @ Some(_) = *self.store.date_orders.lock().last.lock() {
             return Ok(Ok(order));
         }
-        if self.store.date_orders.lock().searched.is_none_or(|last| last.elapsed() > SEARCH_INTERVAL) {
+        if self
+            .store
+            .date_orders
+            .lock()
+            .searched
+            .is_none_or(|last| last.elapsed() > SEARCH_INTERVAL)
+        {
             let list = || super::reader::list(&self.store.objects, &self.spec.place);
             let files = retry_while_unavailable(&self.store, "listing files", list).await?;
             for other in super::snapshot::spread(&files, OTHER_FILES) {
@@ -136,24 +164,48 @@ impl FileOpener {
         max_batches: usize,
         evidence: &'a mut DateEvidence,
     ) -> BoxFuture<'a, Result<()>> {
-        let as_text =
-            |column: &ColumnDef| if has_dates(&column.data_type) { ColumnDef::new(&column.name, DataType::Utf8) } else { column.clone() };
-        let opener =
-            FileOpener { columns: Arc::new(self.columns.iter().map(as_text).collect()), name: name.to_owned(), saved, ..self.clone() };
+        let as_text = |column: &ColumnDef| {
+            if has_dates(&column.data_type) {
+                ColumnDef::new(&column.name, DataType::Utf8)
+            } else {
+                column.clone()
+            }
+        };
+        let opener = FileOpener {
+            columns: Arc::new(self.columns.iter().map(as_text).collect()),
+            name: name.to_owned(),
+            saved,
+            ..self.clone()
+        };
         Box::pin(async move {
             if evidence.is_conclusive() {
                 return Ok(());
             }
             // An unterminated last line counts too.
             let quiet = opener.find().await?.map(|(info, _)| info);
-            let FileOpenOutcome::File(mut file) = (FileOpener { quiet, ..opener }).open().await? else { return Ok(()) };
+            let FileOpenOutcome::File(mut file) = (FileOpener { quiet, ..opener }).open().await?
+            else {
+                return Ok(());
+            };
             for _ in 0..max_batches {
                 let Some(batch) = file.next(BATCH_ROWS).await? else { break };
                 let (mut has_values, mut needs_order) = (false, evidence.order().is_err());
-                for (values, _) in batch.rows.columns().iter().zip(self.columns.iter()).filter(|(_, column)| has_dates(&column.data_type)) {
-                    for text in values.as_string::<i32>().iter().flatten().filter(|text| text.contains(|c: char| c.is_ascii_digit())) {
+                for (values, _) in batch
+                    .rows
+                    .columns()
+                    .iter()
+                    .zip(self.columns.iter())
+                    .filter(|(_, column)| has_dates(&column.data_type))
+                {
+                    for text in values
+                        .as_string::<i32>()
+                        .iter()
+                        .flatten()
+                        .filter(|text| text.contains(|c: char| c.is_ascii_digit()))
+                    {
                         evidence.observe(text);
-                        (has_values, needs_order) = (true, needs_order || DateEvidence::may_be_in(text.as_bytes()));
+                        (has_values, needs_order) =
+                            (true, needs_order || DateEvidence::may_be_in(text.as_bytes()));
                     }
                 }
                 if evidence.is_conclusive() || has_values && !needs_order {

@@ -33,7 +33,13 @@ impl SourceStore {
     }
 
     pub(super) fn of(objects: ObjectStorage) -> Self {
-        SourceStore { objects, outage: Default::default(), access: None, is_patient: true, date_orders: Default::default() }
+        SourceStore {
+            objects,
+            outage: Default::default(),
+            access: None,
+            is_patient: true,
+            date_orders: Default::default(),
+        }
     }
 
     /// Rejects a link to a file that sources may not read.
@@ -54,7 +60,10 @@ pub(crate) async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(
         *store.outage.lock() = answer.as_ref().err().map(|error| format!("{what}: {error}"));
         match answer {
             Err(e) if e.kind() == ErrorKind::Unavailable && store.is_patient => {
-                tracing::warn!(error = crate::redact::for_log(&e), "{what}: object store unavailable; retrying");
+                tracing::warn!(
+                    error = crate::redact::for_log(&e),
+                    "{what}: object store unavailable; retrying"
+                );
                 clock::sleep(pause).await;
                 pause = (pause * 2).min(MAX_BACKOFF);
             }
@@ -70,20 +79,28 @@ pub(crate) enum FetchedRange {
 }
 
 /// Reads a range that existed when the object was listed.
-pub(crate) async fn fetch(store: &SourceStore, name: &str, range: Range<u64>) -> Result<FetchedRange> {
+pub(crate) async fn fetch(
+    store: &SourceStore,
+    name: &str,
+    range: Range<u64>,
+) -> Result<FetchedRange> {
     if range.is_empty() {
         return Ok(FetchedRange::Bytes(Bytes::new()));
     }
     let objects = &store.objects;
     retry_while_unavailable(store, "reading a file", || async {
         if store.check(name).is_err() {
-            return Ok(FetchedRange::Gone("the file became a link to one that sources may not read"));
+            return Ok(FetchedRange::Gone(
+                "the file became a link to one that sources may not read",
+            ));
         }
         match objects.get_range(name, range.clone()).await {
             Ok(bytes) => Ok(FetchedRange::Bytes(bytes)),
             Err(e) => match objects.stat(name).await? {
                 None => Ok(FetchedRange::Gone("the file vanished while it was read")),
-                Some(info) if info.size_bytes < range.end => Ok(FetchedRange::Gone("the file became shorter while it was read")),
+                Some(info) if info.size_bytes < range.end => {
+                    Ok(FetchedRange::Gone("the file became shorter while it was read"))
+                }
                 Some(_) => Err(e),
             },
         }

@@ -46,20 +46,43 @@ impl FileLocation {
                     return Err(wrong("a path such as '/dir/flights-*.csv'"));
                 }
                 let folder = path.ends_with('/');
-                let absolute = std::path::absolute(path).map_err(|e| wrong(&format!("an absolute path ({e})")))?;
-                let absolute = absolute.to_str().ok_or_else(|| wrong("a path in UTF-8"))?.trim_end_matches('/');
-                ("fs:///".to_owned(), "/".to_owned(), format!("{}{}", absolute.trim_start_matches('/'), if folder { "/" } else { "" }))
+                let absolute = std::path::absolute(path)
+                    .map_err(|e| wrong(&format!("an absolute path ({e})")))?;
+                let absolute = absolute
+                    .to_str()
+                    .ok_or_else(|| wrong("a path in UTF-8"))?
+                    .trim_end_matches('/');
+                (
+                    "fs:///".to_owned(),
+                    "/".to_owned(),
+                    format!(
+                        "{}{}",
+                        absolute.trim_start_matches('/'),
+                        if folder { "/" } else { "" }
+                    ),
+                )
             }
-            Some((scheme, _)) if scheme != "memory" && eddyline_objects::CloudService::of(text).is_none() => {
-                return Err(wrong("a path, fs:///dir/.., s3://bucket/.., azblob://container/.. or gcs://bucket/.."));
+            Some((scheme, _))
+                if scheme != "memory" && eddyline_objects::CloudService::of(text).is_none() =>
+            {
+                return Err(wrong(
+                    "a path, fs:///dir/.., s3://bucket/.., azblob://container/.. or gcs://bucket/..",
+                ));
             }
             Some((scheme, rest)) => {
                 let (place, query) = rest.split_at(query_start(rest));
-                let (bucket, names) = place.split_once('/').ok_or_else(|| wrong("a URL with a path after the bucket"))?;
-                (format!("{scheme}://{bucket}{query}"), format!("{scheme}://{bucket}/"), names.to_owned())
+                let (bucket, names) = place
+                    .split_once('/')
+                    .ok_or_else(|| wrong("a URL with a path after the bucket"))?;
+                (
+                    format!("{scheme}://{bucket}{query}"),
+                    format!("{scheme}://{bucket}/"),
+                    names.to_owned(),
+                )
             }
         };
-        let names = if names.is_empty() || names.ends_with('/') { format!("{names}*") } else { names };
+        let names =
+            if names.is_empty() || names.ends_with('/') { format!("{names}*") } else { names };
         Ok(FileLocation { store_url, shown_prefix, pattern: GlobPattern::parse(&names)? })
     }
 
@@ -73,7 +96,8 @@ impl FileLocation {
 pub(super) fn query_start(url: &str) -> usize {
     let is_query = |at: &usize| {
         let rest = &url[at + 1..];
-        let name = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
+        let name =
+            rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
         name > 0 && rest[name..].starts_with('=')
     };
     url.match_indices('?').map(|(at, _)| at).find(is_query).unwrap_or(url.len())
@@ -82,7 +106,9 @@ pub(super) fn query_start(url: &str) -> usize {
 impl GlobPattern {
     fn parse(text: &str) -> Result<Self> {
         if text.len() > MAX_PATTERN || text.matches('{').count() > MAX_BRACES {
-            let message = format!("a file pattern may have {MAX_PATTERN} characters and {MAX_BRACES} pairs of braces");
+            let message = format!(
+                "a file pattern may have {MAX_PATTERN} characters and {MAX_BRACES} pairs of braces"
+            );
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
         }
         let first = text.find(['*', '?', '[', '{', '\\']);
@@ -101,13 +127,18 @@ impl GlobPattern {
     pub(crate) fn names_hidden(&self) -> bool {
         self.alternatives.iter().any(|pattern| {
             let text: String = pattern.iter().filter(|c| **c != '\\').collect();
-            text.strip_prefix(&self.folder).unwrap_or(&text).split('/').any(|part| part.starts_with('.'))
+            text.strip_prefix(&self.folder)
+                .unwrap_or(&text)
+                .split('/')
+                .any(|part| part.starts_with('.'))
         })
     }
 
     pub(crate) fn matches(&self, name: &str) -> bool {
         let name: Vec<char> = name.chars().collect();
-        self.alternatives.iter().any(|p| GlobMatcher { name: &name, failed: BTreeSet::new() }.matches(p, 0))
+        self.alternatives
+            .iter()
+            .any(|p| GlobMatcher { name: &name, failed: BTreeSet::new() }.matches(p, 0))
     }
 }
 
@@ -115,9 +146,14 @@ impl GlobPattern {
 fn expand(pattern: &[char], out: &mut Vec<Vec<char>>) -> Result<()> {
     let refuse = |why: &str| {
         let text: String = pattern.iter().collect();
-        Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid file pattern \"{text}\": {why}")))
+        Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("invalid file pattern \"{text}\": {why}"),
+        ))
     };
-    let Some(open) = (0..pattern.len()).find(|&i| pattern[i] == '{' && (i == 0 || pattern[i - 1] != '\\')) else {
+    let Some(open) =
+        (0..pattern.len()).find(|&i| pattern[i] == '{' && (i == 0 || pattern[i - 1] != '\\'))
+    else {
         if out.len() == MAX_ALTERNATIVES {
             return refuse("too many alternatives in braces");
         }
@@ -176,7 +212,10 @@ impl GlobMatcher<'_> {
             '[' => match class(rest) {
                 Some((set, negated, after)) => {
                     !hidden
-                        && next.is_some_and(|c| c != '/' && set.iter().any(|(from, to)| *from <= c && c <= *to) != negated)
+                        && next.is_some_and(|c| {
+                            c != '/'
+                                && set.iter().any(|(from, to)| *from <= c && c <= *to) != negated
+                        })
                         && self.matches(after, at + 1)
                 }
                 None => next == Some('[') && self.matches(rest, at + 1),
@@ -191,9 +230,12 @@ impl GlobMatcher<'_> {
         if let Some(below) = rest.strip_prefix(&['*']) {
             // `**/` also stands for no folder at all.
             let nothing = below.strip_prefix(&['/']).unwrap_or(below);
-            return self.matches(nothing, at) || (!hidden && next.is_some() && self.matches(pattern, at + 1));
+            return self.matches(nothing, at)
+                || (!hidden && next.is_some() && self.matches(pattern, at + 1));
         }
-        !hidden && (self.matches(rest, at) || (next.is_some_and(|c| c != '/') && self.matches(pattern, at + 1)))
+        !hidden
+            && (self.matches(rest, at)
+                || (next.is_some_and(|c| c != '/') && self.matches(pattern, at + 1)))
     }
 }
 
@@ -201,13 +243,15 @@ impl GlobMatcher<'_> {
 /// `_column=value` is a partition.
 fn is_hidden(name: &[char]) -> bool {
     let is_folder = || name.iter().find(|c| matches!(c, '/' | '=')) == Some(&'/');
-    name.first() == Some(&'.') || name.first() == Some(&'_') && (is_folder() || is_commit_marker(&String::from_iter(name)))
+    name.first() == Some(&'.')
+        || name.first() == Some(&'_') && (is_folder() || is_commit_marker(&String::from_iter(name)))
 }
 
 /// The files that Hadoop, Spark and Databricks write beside the data. Some hold JSON.
 fn is_commit_marker(name: &str) -> bool {
     matches!(name, "_SUCCESS" | "_metadata" | "_common_metadata")
-        || !name.contains(['/', '.']) && ["_started_", "_committed_"].iter().any(|start| name.starts_with(start))
+        || !name.contains(['/', '.'])
+            && ["_started_", "_committed_"].iter().any(|start| name.starts_with(start))
 }
 
 type CharacterClass<'a> = (Vec<(char, char)>, bool, &'a [char]);
@@ -240,16 +284,23 @@ mod tests {
     #[test]
     fn places_are_split_into_store_and_pattern() {
         let p = FileLocation::parse("/data/in/flights-*.csv").unwrap();
-        assert_eq!((p.store_url.as_str(), p.pattern.folder.as_str(), p.pattern.recursive), ("fs:///", "data/in/", false));
+        assert_eq!(
+            (p.store_url.as_str(), p.pattern.folder.as_str(), p.pattern.recursive),
+            ("fs:///", "data/in/", false)
+        );
         assert_eq!(p.shown("data/in/flights-1.csv"), "/data/in/flights-1.csv");
-        let p = FileLocation::parse("s3://bucket/a/**/x-?.parquet?region=eu&endpoint=http://h").unwrap();
+        let p = FileLocation::parse("s3://bucket/a/**/x-?.parquet?region=eu&endpoint=http://h")
+            .unwrap();
         assert_eq!(p.store_url, "s3://bucket?region=eu&endpoint=http://h");
         assert_eq!((p.pattern.folder.as_str(), p.pattern.recursive), ("a/", true));
         assert!(p.pattern.exact.is_none());
         let p = FileLocation::parse("file:///data/x.csv").unwrap();
         assert_eq!(p.pattern.exact.as_deref(), Some("data/x.csv"));
         assert!(FileLocation::parse("/data/").unwrap().pattern.matches("data/x.csv"));
-        assert_eq!(FileLocation::parse("").unwrap_err().sqlstate(), SqlState::INVALID_PARAMETER_VALUE);
+        assert_eq!(
+            FileLocation::parse("").unwrap_err().sqlstate(),
+            SqlState::INVALID_PARAMETER_VALUE
+        );
         assert!(FileLocation::parse("/data/{a,b").is_err());
     }
 
@@ -288,14 +339,22 @@ mod tests {
             ("a/**/b*/**/x", "a/1/2/b3/4/x", true),
         ];
         for (pattern, name, wanted) in cases {
-            assert_eq!(GlobPattern::parse(pattern).unwrap().matches(name), wanted, "{pattern} {name}");
+            assert_eq!(
+                GlobPattern::parse(pattern).unwrap().matches(name),
+                wanted,
+                "{pattern} {name}"
+            );
         }
     }
 
     #[test]
     fn patterns_cost_what_they_are_long() {
-        for bad in ["{".repeat(50_000), "{a}".repeat(1000), "{a,b}".repeat(20), "x".repeat(100_000)] {
-            assert_eq!(GlobPattern::parse(&bad).unwrap_err().sqlstate(), SqlState::INVALID_PARAMETER_VALUE);
+        for bad in ["{".repeat(50_000), "{a}".repeat(1000), "{a,b}".repeat(20), "x".repeat(100_000)]
+        {
+            assert_eq!(
+                GlobPattern::parse(&bad).unwrap_err().sqlstate(),
+                SqlState::INVALID_PARAMETER_VALUE
+            );
         }
         let stars = GlobPattern::parse(&"*a".repeat(500)).unwrap();
         assert!(!stars.matches(&format!("{}b", "a".repeat(1000))));

@@ -46,7 +46,13 @@ impl FileOffset {
     /// The start of a file whose first bytes are given.
     pub(crate) fn start(info: &ObjectInfo, head: &[u8]) -> Self {
         let head = &head[..head.len().min(HEAD_BYTES as usize)];
-        FileOffset { line: 1, head_bytes: head.len() as u64, head: hash(head), ..FileOffset::default() }.seen(info)
+        FileOffset {
+            line: 1,
+            head_bytes: head.len() as u64,
+            head: hash(head),
+            ..FileOffset::default()
+        }
+        .seen(info)
     }
 
     /// Keeps the position and updates the file's metadata.
@@ -83,7 +89,9 @@ impl FileOffset {
 
     /// Reads what [`FileOffset::to_text`] wrote.
     pub(crate) fn parse(split: &str, text: &str) -> Result<Self> {
-        serde_json::from_str(text).map_err(|e| Error::corruption(format!("the offset of file \"{split}\" cannot be read: {e}")))
+        serde_json::from_str(text).map_err(|e| {
+            Error::corruption(format!("the offset of file \"{split}\" cannot be read: {e}"))
+        })
     }
 }
 

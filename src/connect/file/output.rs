@@ -39,11 +39,21 @@ impl FileOutput {
 
     /// The rows with a number that the format cannot hold.
     pub(super) fn unfit_rows(self, rows: &RecordBatch) -> Vec<(usize, Error)> {
-        let problem = |values: &ArrayRef| portable("", &map_leaves(values, &|leaf| Ok(leaf.clone())).ok()?).err();
-        let has_numbers =
-            |values: &&ArrayRef| matches!(self, FileOutput::Parquet) && has_leaf(values.data_type(), &DataType::is_sql_numeric);
-        let unfit = Vec::from_iter(rows.columns().iter().filter(has_numbers).filter(|values| problem(values).is_some()));
-        (0..rows.num_rows()).filter_map(|row| Some((row, unfit.iter().find_map(|values| problem(&values.slice(row, 1)))?))).collect()
+        let problem = |values: &ArrayRef| {
+            portable("", &map_leaves(values, &|leaf| Ok(leaf.clone())).ok()?).err()
+        };
+        let has_numbers = |values: &&ArrayRef| {
+            matches!(self, FileOutput::Parquet)
+                && has_leaf(values.data_type(), &DataType::is_sql_numeric)
+        };
+        let unfit = Vec::from_iter(
+            rows.columns().iter().filter(has_numbers).filter(|values| problem(values).is_some()),
+        );
+        (0..rows.num_rows())
+            .filter_map(|row| {
+                Some((row, unfit.iter().find_map(|values| problem(&values.slice(row, 1)))?))
+            })
+            .collect()
     }
 
     /// The pool's writers encode parts of the file in parallel.
@@ -58,7 +68,10 @@ impl FileOutput {
             }
             FileOutput::Csv(writer, has_header) => {
                 if has_header {
-                    writer.header(rows.schema_ref().fields().iter().map(|field| field.name()), &mut out);
+                    writer.header(
+                        rows.schema_ref().fields().iter().map(|field| field.name()),
+                        &mut out,
+                    );
                 }
                 Some(writer)
             }
@@ -92,7 +105,12 @@ fn lines(rows: &RecordBatch, csv: Option<CsvWriter>) -> Vec<u8> {
 }
 
 pub(super) fn parquet_encoder(schema: SchemaRef, pool: WriterPool) -> Result<ParquetEncoder> {
-    ParquetEncoder::new(schema, WriterProperties::builder().set_compression(Compression::SNAPPY).build(), true, pool)
+    ParquetEncoder::new(
+        schema,
+        WriterProperties::builder().set_compression(Compression::SNAPPY).build(),
+        true,
+        pool,
+    )
 }
 
 pub(super) fn portable_rows(rows: &RecordBatch) -> Result<RecordBatch> {
@@ -101,7 +119,11 @@ pub(super) fn portable_rows(rows: &RecordBatch) -> Result<RecordBatch> {
 }
 
 fn portable_fields(fields: &Fields, arrays: &[ArrayRef]) -> Result<(Fields, Vec<ArrayRef>)> {
-    let all = fields.iter().zip(arrays).map(|(field, array)| portable(field.name(), array)).collect::<Result<Vec<_>>>()?;
+    let all = fields
+        .iter()
+        .zip(arrays)
+        .map(|(field, array)| portable(field.name(), array))
+        .collect::<Result<Vec<_>>>()?;
     let (fields, arrays): (Vec<Field>, _) = all.into_iter().unzip();
     Ok((fields.into(), arrays))
 }
@@ -110,29 +132,53 @@ fn portable_fields(fields: &Fields, arrays: &[ArrayRef]) -> Result<(Fields, Vec<
 fn portable(name: &str, array: &ArrayRef) -> Result<(Field, ArrayRef)> {
     let of = array.data_type();
     let converted: ArrayRef = match of {
-        _ if is_exported_as_text(of) || matches!(of, DataType::Interval(_) | DataType::Null) => Arc::new(texts(array)),
+        _ if is_exported_as_text(of) || matches!(of, DataType::Interval(_) | DataType::Null) => {
+            Arc::new(texts(array))
+        }
         DataType::List(_) if map::parts(of).is_some() => {
             let (_, ends, pairs, nulls) = array.as_list::<i32>().clone().into_parts();
-            let ((key, keys), (value, values)) =
-                (portable("key", pairs.as_struct().column(0))?, portable("value", pairs.as_struct().column(1))?);
-            let pairs = StructArray::try_new(vec![key.with_nullable(false), value].into(), vec![keys, values], None)?;
-            Arc::new(MapArray::try_new(Arc::new(Field::new("key_value", pairs.data_type().clone(), false)), ends, pairs, nulls, false)?)
+            let ((key, keys), (value, values)) = (
+                portable("key", pairs.as_struct().column(0))?,
+                portable("value", pairs.as_struct().column(1))?,
+            );
+            let pairs = StructArray::try_new(
+                vec![key.with_nullable(false), value].into(),
+                vec![keys, values],
+                None,
+            )?;
+            Arc::new(MapArray::try_new(
+                Arc::new(Field::new("key_value", pairs.data_type().clone(), false)),
+                ends,
+                pairs,
+                nulls,
+                false,
+            )?)
         }
         DataType::List(_) => {
             let (_, ends, items, nulls) = array.as_list::<i32>().clone().into_parts();
             let (field, items) = portable("element", &items)?;
             Arc::new(ListArray::try_new(Arc::new(field), ends, items, nulls)?)
         }
-        DataType::LargeList(element) => portable(name, &arrow::compute::cast(array, &DataType::List(element.clone()))?)?.1,
+        DataType::LargeList(element) => {
+            portable(name, &arrow::compute::cast(array, &DataType::List(element.clone()))?)?.1
+        }
         DataType::Struct(fields) => {
             let (fields, parts) = portable_fields(fields, array.as_struct().columns())?;
             Arc::new(StructArray::try_new(fields, parts, array.nulls().cloned())?)
         }
-        DataType::Timestamp(unit, Some(_)) => {
-            arrow::array::make_array(array.to_data().into_builder().data_type(DataType::Timestamp(*unit, Some("UTC".into()))).build()?)
-        }
+        DataType::Timestamp(unit, Some(_)) => arrow::array::make_array(
+            array
+                .to_data()
+                .into_builder()
+                .data_type(DataType::Timestamp(*unit, Some("UTC".into())))
+                .build()?,
+        ),
         _ => exported_numbers(array)?,
     };
     let extension = (*of == UUID).then(|| (EXTENSION.to_owned(), "arrow.uuid".to_owned()));
-    Ok((Field::new(name, converted.data_type().clone(), true).with_metadata(extension.into_iter().collect()), converted))
+    Ok((
+        Field::new(name, converted.data_type().clone(), true)
+            .with_metadata(extension.into_iter().collect()),
+        converted,
+    ))
 }

@@ -24,7 +24,9 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
-use parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStream, ParquetRecordBatchStreamBuilder};
+use parquet::arrow::async_reader::{
+    AsyncFileReader, ParquetRecordBatchStream, ParquetRecordBatchStreamBuilder,
+};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use std::ops::Range;
@@ -46,7 +48,8 @@ impl AsyncFileReader for ObjectReader {
     fn get_bytes(&mut self, range: Range<u64>) -> BoxFuture<'_, parquet::errors::Result<Bytes>> {
         let (store, name) = (self.store.clone(), self.name.clone());
         async move {
-            let request = spawn::task("read a file", async move { fetch(&store, &name, range).await });
+            let request =
+                spawn::task("read a file", async move { fetch(&store, &name, range).await });
             match request.await.map_err(|e| ParquetError::General(e.to_string()))? {
                 Ok(FetchedRange::Bytes(bytes)) => Ok(bytes),
                 Ok(FetchedRange::Gone(why)) => Err(ParquetError::General(why.to_owned())),
@@ -56,7 +59,10 @@ impl AsyncFileReader for ObjectReader {
         .boxed()
     }
 
-    fn get_metadata<'a>(&'a mut self, _: Option<&'a ArrowReaderOptions>) -> BoxFuture<'a, parquet::errors::Result<Arc<ParquetMetaData>>> {
+    fn get_metadata<'a>(
+        &'a mut self,
+        _: Option<&'a ArrowReaderOptions>,
+    ) -> BoxFuture<'a, parquet::errors::Result<Arc<ParquetMetaData>>> {
         async move {
             let size = self.size;
             match ParquetMetaDataReader::new().load_and_finish(&mut *self, size).await {
@@ -71,7 +77,8 @@ impl AsyncFileReader for ObjectReader {
 
 impl ObjectReader {
     async fn footer(&mut self) -> Result<(ArrowReaderMetadata, Schema)> {
-        let footer = panics::decode_async(async { reader_metadata(&*self.get_metadata(None).await?) }).await;
+        let footer =
+            panics::decode_async(async { reader_metadata(&*self.get_metadata(None).await?) }).await;
         footer.ok_or_else(|| unreadable("its footer is damaged"))?.map_err(unreadable)
     }
 
@@ -81,7 +88,8 @@ impl ObjectReader {
         let tail = self.get_bytes(end..self.size).await.ok()?;
         let length = u32::from_le_bytes(tail.strip_suffix(b"PAR1")?.try_into().ok()?);
         let footer = self.get_bytes(end.checked_sub(length.into())?..end).await.ok()?;
-        ParquetMetaDataReader::decode_metadata(&super::thrift::without_optional_fields(&footer)?).ok()
+        ParquetMetaDataReader::decode_metadata(&super::thrift::without_optional_fields(&footer)?)
+            .ok()
     }
 }
 
@@ -108,39 +116,72 @@ fn unreadable(why: impl std::fmt::Display) -> Error {
 impl ParquetFile {
     /// The fields of a file.
     pub(super) async fn schema(opener: &FileOpener, size: u64) -> Result<Schema> {
-        Ok(ObjectReader { store: opener.store.clone(), name: opener.name.clone(), size }.footer().await?.1)
+        Ok(ObjectReader { store: opener.store.clone(), name: opener.name.clone(), size }
+            .footer()
+            .await?
+            .1)
     }
 
     /// Opens the file and skips `state.at` rows. Fails if it is not a Parquet file with these columns.
     pub(super) async fn open(opener: &FileOpener, mut state: FileOffset) -> Result<Self> {
-        let mut reader = ObjectReader { store: opener.store.clone(), name: opener.name.clone(), size: state.size };
+        let mut reader = ObjectReader {
+            store: opener.store.clone(),
+            name: opener.name.clone(),
+            size: state.size,
+        };
         let (metadata, fields) = reader.footer().await?;
         let names: Vec<&str> = fields.fields().iter().map(|field| field.name().as_str()).collect();
-        let binding = FieldMapping::new(&names, &[], &opener.columns.iter().map(|column| Some(column.name.clone())).collect::<Vec<_>>());
+        let binding = FieldMapping::new(
+            &names,
+            &[],
+            &opener.columns.iter().map(|column| Some(column.name.clone())).collect::<Vec<_>>(),
+        );
         if binding.matched() == 0 {
             let error = Error::user(SqlState::DATA_EXCEPTION, "the file has none of the columns");
-            return Err(error.with_detail(format!("It has {}.", names[..names.len().min(20)].join(", "))));
+            return Err(
+                error.with_detail(format!("It has {}.", names[..names.len().min(20)].join(", ")))
+            );
         }
-        let read: Vec<usize> = (0..names.len()).filter(|field| !binding.0[*field].is_empty()).collect();
+        let read: Vec<usize> =
+            (0..names.len()).filter(|field| !binding.0[*field].is_empty()).collect();
         let mask = ProjectionMask::roots(metadata.parquet_schema(), read.iter().copied());
         let groups = metadata.metadata().row_groups();
-        let chunks = groups.iter().flat_map(|group| group.columns().iter().enumerate()).filter(|(leaf, _)| mask.leaf_included(*leaf));
+        let chunks = groups
+            .iter()
+            .flat_map(|group| group.columns().iter().enumerate())
+            .filter(|(leaf, _)| mask.leaf_included(*leaf));
         let limit = opener.spec.decompression_limit(state.size);
-        if chunks.fold(0u64, |sum, (_, chunk)| sum.saturating_add(chunk.uncompressed_size().max(0) as u64)) > limit {
+        if chunks.fold(0u64, |sum, (_, chunk)| {
+            sum.saturating_add(chunk.uncompressed_size().max(0) as u64)
+        }) > limit
+        {
             return Err(too_large(limit));
         }
-        let has_path =
-            |column: usize| binding.source_of(column).is_some_and(|(field, path)| has_path(fields.field(field).data_type(), path));
-        let mut errors = if state.at == 0 { opener.missing_columns(has_path, &names, None) } else { Vec::new() };
+        let has_path = |column: usize| {
+            binding
+                .source_of(column)
+                .is_some_and(|(field, path)| has_path(fields.field(field).data_type(), path))
+        };
+        let mut errors =
+            if state.at == 0 { opener.missing_columns(has_path, &names, None) } else { Vec::new() };
         if opener.has_dates_as_text(&eddyline_formats::infer::arrow_columns(&fields)) {
             errors.extend(opener.detect_date_order(&mut state).await?);
         }
-        let batch_rows = groups.iter().map(|group| DECODE_BYTES / row_bytes(group, &mask).max(1)).fold(DECODE_ROWS, usize::min).max(1);
+        let batch_rows = groups
+            .iter()
+            .map(|group| DECODE_BYTES / row_bytes(group, &mask).max(1))
+            .fold(DECODE_ROWS, usize::min)
+            .max(1);
         let total_rows = metadata.metadata().file_metadata().num_rows().max(0) as u64;
-        let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(reader, metadata).with_projection(mask);
+        let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(reader, metadata)
+            .with_projection(mask);
         Ok(ParquetFile {
             split: opener.split(),
-            stream: builder.with_offset(state.at as usize).with_batch_size(batch_rows).build().map_err(unreadable)?,
+            stream: builder
+                .with_offset(state.at as usize)
+                .with_batch_size(batch_rows)
+                .build()
+                .map_err(unreadable)?,
             fields: Arc::new(fields.project(&read)?),
             schema: schema_of(&opener.columns),
             converter: BatchConverter::new(&opener.columns, &opener.defaults),
@@ -172,7 +213,9 @@ impl ParquetFile {
     async fn read(&mut self, max_rows: usize) -> Result<RecordBatch> {
         if self.rest.is_none() {
             // The library panics on some damaged pages.
-            let next = panics::decode_async(self.stream.next()).await.ok_or_else(|| unreadable("a page is damaged"))?;
+            let next = panics::decode_async(self.stream.next())
+                .await
+                .ok_or_else(|| unreadable("a page is damaged"))?;
             self.rest = next.transpose().map_err(unreadable)?;
         }
         let Some(batch) = self.rest.take() else {
@@ -184,17 +227,20 @@ impl ParquetFile {
             };
         };
         let mut count = batch.num_rows().min(max_rows);
-        let (mut rows, mut rejected) =
-            self.date_order.scope(|| self.converter.convert(&self.fields, &batch.slice(0, count), |_| ArrayOrigin::Foreign))?;
+        let (mut rows, mut rejected) = self.date_order.scope(|| {
+            self.converter.convert(&self.fields, &batch.slice(0, count), |_| ArrayOrigin::Foreign)
+        })?;
         if let Some((first_left, _)) = rejected.get(MAX_RECORDS_PER_EPOCH) {
             (count, rows) = (*first_left, rows.slice(0, first_left - MAX_RECORDS_PER_EPOCH));
             rejected.truncate(MAX_RECORDS_PER_EPOCH);
         }
         for (row, (error, column)) in rejected {
-            let position = serde_json::json!({ "file": self.split, "row": self.state.at + row as u64 + 1 });
+            let position =
+                serde_json::json!({ "file": self.split, "row": self.state.at + row as u64 + 1 });
             self.errors.push(error_at(&position, "decode", &error, column, None));
         }
-        self.rest = (count < batch.num_rows()).then(|| batch.slice(count, batch.num_rows() - count));
+        self.rest =
+            (count < batch.num_rows()).then(|| batch.slice(count, batch.num_rows() - count));
         self.state.at += count as u64;
         self.state.done = self.state.at >= self.total_rows;
         Ok(rows)
@@ -203,8 +249,13 @@ impl ParquetFile {
 
 /// Whether a type can contain a path of field names.
 fn has_path(of: &arrow::datatypes::DataType, path: &str) -> bool {
-    let arrow::datatypes::DataType::Struct(fields) = of else { return path.is_empty() || of.is_nested() };
+    let arrow::datatypes::DataType::Struct(fields) = of else {
+        return path.is_empty() || of.is_nested();
+    };
     let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
     let binding = FieldMapping::new(&names, &[], &[Some(path.to_owned())]);
-    path.is_empty() || binding.source_of(0).is_some_and(|(field, rest)| has_path(fields[field].data_type(), rest))
+    path.is_empty()
+        || binding
+            .source_of(0)
+            .is_some_and(|(field, rest)| has_path(fields[field].data_type(), rest))
 }

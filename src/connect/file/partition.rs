@@ -32,12 +32,27 @@ pub(super) fn parse(text: &str, columns: &[ColumnDef]) -> Result<Vec<PartitionLe
         let call = part.strip_suffix(')').and_then(|call| call.split_once('('));
         let name = call.map_or(part, |(_, name)| name.trim());
         let column = columns.iter().position(|column| column.name == name)?;
-        let Some((function, _)) = call else { return Some(PartitionLevel { name: name.to_owned(), column, dropped: None }) };
-        let (function, dropped) = TRANSFORMS.into_iter().find(|(known, _)| function.trim().eq_ignore_ascii_case(known))?;
-        let is_time = matches!(columns[column].data_type, DataType::Timestamp(..) | DataType::Date32);
-        is_time.then(|| PartitionLevel { name: format!("{name}_{function}"), column, dropped: Some(dropped) })
+        let Some((function, _)) = call else {
+            return Some(PartitionLevel { name: name.to_owned(), column, dropped: None });
+        };
+        let (function, dropped) = TRANSFORMS
+            .into_iter()
+            .find(|(known, _)| function.trim().eq_ignore_ascii_case(known))?;
+        let is_time =
+            matches!(columns[column].data_type, DataType::Timestamp(..) | DataType::Date32);
+        is_time.then(|| PartitionLevel {
+            name: format!("{name}_{function}"),
+            column,
+            dropped: Some(dropped),
+        })
     };
-    let wrong = || invalid("partition_by", text, "columns of the sink, or year(), month(), day() or hour() of a date or timestamp column");
+    let wrong = || {
+        invalid(
+            "partition_by",
+            text,
+            "columns of the sink, or year(), month(), day() or hour() of a date or timestamp column",
+        )
+    };
     text.split(',').map(|part| level(part.trim()).ok_or_else(wrong)).collect()
 }
 
@@ -54,23 +69,32 @@ fn escape(text: &str, out: &mut String) {
 
 /// The same, but letters of all scripts stay as they are, in a third of the bytes.
 fn escape_sparingly(text: &str, out: &mut String) {
-    text.chars().for_each(|c| if c.is_alphanumeric() { out.push(c) } else { escape(c.encode_utf8(&mut [0; 4]), out) });
+    text.chars().for_each(|c| {
+        if c.is_alphanumeric() { out.push(c) } else { escape(c.encode_utf8(&mut [0; 4]), out) }
+    });
 }
 
 /// Returns a function from a row to its partition path, with a trailing slash.
-pub(super) fn folders<'a>(levels: &'a [PartitionLevel], rows: &'a RecordBatch) -> impl Fn(usize) -> Result<String> + 'a {
-    let texts: Vec<TextColumn<'a>> = levels.iter().map(|level| TextColumn::new(rows.column(level.column).as_ref())).collect();
+pub(super) fn folders<'a>(
+    levels: &'a [PartitionLevel],
+    rows: &'a RecordBatch,
+) -> impl Fn(usize) -> Result<String> + 'a {
+    let texts: Vec<TextColumn<'a>> =
+        levels.iter().map(|level| TextColumn::new(rows.column(level.column).as_ref())).collect();
     move |row| {
         let mut path = String::new();
         for (level, texts) in levels.iter().zip(&texts) {
             let start = path.len();
             escape(&level.name, &mut path);
             path.push('=');
-            match (rows.column(level.column).is_valid(row).then(|| texts.text(row)), level.dropped) {
+            match (rows.column(level.column).is_valid(row).then(|| texts.text(row)), level.dropped)
+            {
                 (None, _) => path += NULL,
                 (Some(time), Some(dropped)) if time.starts_with(|c: char| c.is_ascii_digit()) => {
-                    let (day, clock) =
-                        time.split_once(' ').filter(|(_, clock)| clock.contains(':')).unwrap_or((time.trim_end_matches(" BC"), "00"));
+                    let (day, clock) = time
+                        .split_once(' ')
+                        .filter(|(_, clock)| clock.contains(':'))
+                        .unwrap_or((time.trim_end_matches(" BC"), "00"));
                     let hour = format!("{day}-{}", &clock[..2]);
                     path += &hour[..hour.len() - dropped];
                 }
@@ -96,11 +120,19 @@ pub(super) fn folders<'a>(levels: &'a [PartitionLevel], rows: &'a RecordBatch) -
 }
 
 /// Adds a file's partition values as defaults for the columns that it lacks.
-pub(super) fn with_folder_values(file: &str, columns: &[ColumnDef], defaults: &ColumnDefaults) -> ColumnDefaults {
+pub(super) fn with_folder_values(
+    file: &str,
+    columns: &[ColumnDef],
+    defaults: &ColumnDefaults,
+) -> ColumnDefaults {
     let mut all = defaults.clone();
     for (name, value) in folder_values(file) {
-        if let Some(column) = columns.iter().find(|column| column.name.eq_ignore_ascii_case(&name)) {
-            all.insert(column.name.clone(), Arc::new(move |rows| Ok(Arc::new(StringArray::from(vec![value.as_deref(); rows])))));
+        if let Some(column) = columns.iter().find(|column| column.name.eq_ignore_ascii_case(&name))
+        {
+            all.insert(
+                column.name.clone(),
+                Arc::new(move |rows| Ok(Arc::new(StringArray::from(vec![value.as_deref(); rows])))),
+            );
         }
     }
     all
@@ -109,7 +141,12 @@ pub(super) fn with_folder_values(file: &str, columns: &[ColumnDef], defaults: &C
 /// The names and values of the partition folders in a file's path.
 pub(super) fn folder_values(file: &str) -> Vec<(String, Option<String>)> {
     let mut values = Vec::new();
-    for folder in file.rsplit_once('/').map_or("", |(folders, _)| folders).split('/').filter(|folder| folder.contains('=')) {
+    for folder in file
+        .rsplit_once('/')
+        .map_or("", |(folders, _)| folders)
+        .split('/')
+        .filter(|folder| folder.contains('='))
+    {
         // A plus sign is literal in a path.
         let folder = folder.replace('+', "%2B").replace('&', "%26");
         let pairs = form_urlencoded::parse(folder.as_bytes()).into_owned();

@@ -6,7 +6,9 @@ use super::offset::FileOffset;
 use super::open::{FileOpenOutcome, FileOpener, OpenFile};
 use super::spec::{FileReadMode, FileSpec};
 use crate::in_flight::InFlightRequest;
-use crate::{ColumnDefaults, Offsets, ReaderStart, SourceBatch, SourceReader, decode_error, is_split_of};
+use crate::{
+    ColumnDefaults, Offsets, ReaderStart, SourceBatch, SourceReader, decode_error, is_split_of,
+};
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use eddyline_env::clock::{self, Instant};
@@ -63,7 +65,10 @@ pub(crate) struct FileReader {
 
 impl FileReader {
     /// Resumes at the saved offsets.
-    pub(crate) fn new(source: &ConnectorSpec, ReaderStart { index, count, offsets, defaults, access, .. }: ReaderStart) -> Result<Self> {
+    pub(crate) fn new(
+        source: &ConnectorSpec,
+        ReaderStart { index, count, offsets, defaults, access, .. }: ReaderStart,
+    ) -> Result<Self> {
         let spec = FileSpec::parse(source)?;
         let store = SourceStore::open(&spec.place.store_url, &access)?;
         *store.date_orders.lock() = super::date_order::KnownDateOrders::of_source(source, &offsets);
@@ -112,8 +117,12 @@ impl FileReader {
                 self.seen.insert(info.name.clone(), (info.clone(), clock::now()));
             }
             let wanted = match (self.states.get(&split), self.spec.mode) {
-                (Some(state), _) if state.abandoned && (state.at > 0 || state.is_same(&info)) => false,
-                (Some(state), FileReadMode::Append) => !unchanged && !(state.is_same(&info) && state.done),
+                (Some(state), _) if state.abandoned && (state.at > 0 || state.is_same(&info)) => {
+                    false
+                }
+                (Some(state), FileReadMode::Append) => {
+                    !unchanged && !(state.is_same(&info) && state.done)
+                }
                 (None, FileReadMode::Append) => !unchanged,
                 (Some(state), FileReadMode::Immutable) if state.is_same(&info) => !state.done,
                 // An empty file has not been written yet.
@@ -135,7 +144,9 @@ impl FileReader {
 
     /// Uses the modification time, or the local clock if the store's clock is ahead.
     fn is_unchanged_for(&self, info: &ObjectInfo, time: Duration) -> bool {
-        let is_old = info.modified_ms == 0 || u128::from(clock::unix_millis().saturating_sub(info.modified_ms)) >= time.as_millis();
+        let is_old = info.modified_ms == 0
+            || u128::from(clock::unix_millis().saturating_sub(info.modified_ms))
+                >= time.as_millis();
         is_old || self.seen.get(&info.name).is_some_and(|(_, since)| since.elapsed() >= time)
     }
 
@@ -167,14 +178,21 @@ impl FileReader {
             self.queue.pop_front();
             let record = decode_error("source", &error, None, &split, None, None);
             let rows = RecordBatch::new_empty(schema_of(&self.columns));
-            return Ok(self.refused.insert(split).then(|| SourceBatch::new(rows, vec![record], Offsets::new())));
+            return Ok(self
+                .refused
+                .insert(split)
+                .then(|| SourceBatch::new(rows, vec![record], Offsets::new())));
         }
         // An object store shows only whole files.
-        let quiet =
-            !self.spec.place.store_url.starts_with("fs:") || self.is_unchanged_for(info, self.spec.settle.saturating_mul(TAIL_SETTLES));
+        let quiet = !self.spec.place.store_url.starts_with("fs:")
+            || self.is_unchanged_for(info, self.spec.settle.saturating_mul(TAIL_SETTLES));
         let opener = || FileOpener {
             store: self.store.clone(),
-            defaults: super::partition::with_folder_values(&info.name, &self.columns, &self.defaults),
+            defaults: super::partition::with_folder_values(
+                &info.name,
+                &self.columns,
+                &self.defaults,
+            ),
             quiet: quiet.then(|| info.clone()),
             spec: self.spec.clone(),
             columns: self.columns.clone(),
@@ -209,7 +227,8 @@ impl FileReader {
         }
         let (store, spec) = (self.store.clone(), self.spec.clone());
         self.listing.start("list files", || async move {
-            retry_while_unavailable(&store, "listing files", || list(&store.objects, &spec.place)).await
+            retry_while_unavailable(&store, "listing files", || list(&store.objects, &spec.place))
+                .await
         });
         let listing = self.listing.wait().await??;
         self.enqueue_listing(listing);
@@ -230,7 +249,11 @@ pub(super) async fn list(objects: &ObjectStorage, place: &FileLocation) -> Resul
     if let Some(name) = &pattern.exact {
         return Ok(objects.stat(name).await?.into_iter().collect());
     }
-    let mut found = if pattern.recursive { objects.list(&pattern.folder).await? } else { objects.list_folder(&pattern.folder).await? };
+    let mut found = if pattern.recursive {
+        objects.list(&pattern.folder).await?
+    } else {
+        objects.list_folder(&pattern.folder).await?
+    };
     found.retain(|info| pattern.matches(&info.name));
     Ok(found)
 }
@@ -241,14 +264,25 @@ impl SourceReader for FileReader {
         loop {
             if let Some(batch) = clock::timeout(OUTAGE_CHECK, self.read(max_rows)).await {
                 self.has_outage = false;
-                self.had_unread = self.is_unfinished && self.current.is_some() || !self.queue.is_empty();
+                self.had_unread =
+                    self.is_unfinished && self.current.is_some() || !self.queue.is_empty();
                 let unread_since_ms = self.had_unread.then_some(self.listed_ms);
-                return Ok(batch?.map(|batch| SourceBatch { unread_since_ms, ..self.with_backlog(batch) }));
+                return Ok(
+                    batch?.map(|batch| SourceBatch { unread_since_ms, ..self.with_backlog(batch) })
+                );
             }
             let outage = self.store.outage.lock().clone();
-            let has_drained = self.current.is_none() && self.queue.is_empty() && std::mem::take(&mut self.had_unread);
-            if std::mem::replace(&mut self.has_outage, outage.is_some()) != self.has_outage || has_drained {
-                let nothing = SourceBatch::new(RecordBatch::new_empty(schema_of(&self.columns)), Vec::new(), Offsets::new());
+            let has_drained = self.current.is_none()
+                && self.queue.is_empty()
+                && std::mem::take(&mut self.had_unread);
+            if std::mem::replace(&mut self.has_outage, outage.is_some()) != self.has_outage
+                || has_drained
+            {
+                let nothing = SourceBatch::new(
+                    RecordBatch::new_empty(schema_of(&self.columns)),
+                    Vec::new(),
+                    Offsets::new(),
+                );
                 return Ok(Some(SourceBatch { outage, ..nothing }));
             }
         }
@@ -276,12 +310,20 @@ impl FileReader {
                 && !self.spec.bounded
                 && !std::mem::replace(&mut self.is_caught_up, true)
             {
-                let nothing = SourceBatch::new(RecordBatch::new_empty(schema_of(&self.columns)), Vec::new(), Offsets::new());
+                let nothing = SourceBatch::new(
+                    RecordBatch::new_empty(schema_of(&self.columns)),
+                    Vec::new(),
+                    Offsets::new(),
+                );
                 return Ok(Some(SourceBatch { is_caught_up: true, ..nothing }));
             }
             self.refresh_listing().await?;
             if self.has_watermark && self.queue.is_empty() {
-                return Ok(Some(SourceBatch::new(RecordBatch::new_empty(schema_of(&self.columns)), Vec::new(), Offsets::new())));
+                return Ok(Some(SourceBatch::new(
+                    RecordBatch::new_empty(schema_of(&self.columns)),
+                    Vec::new(),
+                    Offsets::new(),
+                )));
             }
         }
     }
@@ -291,7 +333,8 @@ impl FileReader {
         if !self.has_watermark {
             return batch;
         }
-        let mut splits: Vec<String> = batch.offsets.keys().filter(|_| self.is_unfinished).cloned().collect();
+        let mut splits: Vec<String> =
+            batch.offsets.keys().filter(|_| self.is_unfinished).cloned().collect();
         for split in self.queue.iter().map(|info| self.spec.place.shown(&info.name)) {
             let is_new = !self.states.contains_key(&split);
             splits.push(split);

@@ -25,14 +25,24 @@ pub(crate) async fn replay(
 ) -> Result<(RecordBatch, Vec<Error>)> {
     let file = Arc::new(FileSpec::parse(spec)?);
     if matches!(file.encoding, FileEncoding::Avro | FileEncoding::Parquet) {
-        return Err(Error::unsupported(format!("records of ENCODE {} files cannot be replayed", spec.encode.to_uppercase()))
-            .with_hint("Their positions are in eddy_catalog.errors."));
+        return Err(Error::unsupported(format!(
+            "records of ENCODE {} files cannot be replayed",
+            spec.encode.to_uppercase()
+        ))
+        .with_hint("Their positions are in eddy_catalog.errors."));
     }
     let store = SourceStore::open(&file.place.store_url, access)?;
     let mut by_file: BTreeMap<String, Vec<&UndecodedRecord>> = BTreeMap::new();
     for record in records {
-        let position: serde_json::Value = record.position.as_deref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        by_file.entry(position["file"].as_str().unwrap_or_default().to_owned()).or_default().push(record);
+        let position: serde_json::Value = record
+            .position
+            .as_deref()
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default();
+        by_file
+            .entry(position["file"].as_str().unwrap_or_default().to_owned())
+            .or_default()
+            .push(record);
     }
     let (mut batches, mut refused) = (Vec::new(), Vec::new());
     for (split, records) in by_file {
@@ -48,22 +58,38 @@ pub(crate) async fn replay(
             saved: None,
             quiet: None,
         };
-        let mut lines = lines(&opener, &columns).await.map_err(|error| error.context(format_args!("file \"{split}\"")));
+        let mut lines = lines(&opener, &columns)
+            .await
+            .map_err(|error| error.context(format_args!("file \"{split}\"")));
         for record in records {
             let lines = lines.as_mut().map_err(|error| error.clone());
-            refused.extend(lines.and_then(|lines| append(lines, record.whole()?, &mut columns)).err());
+            refused
+                .extend(lines.and_then(|lines| append(lines, record.whole()?, &mut columns)).err());
         }
         batches.push(columns.finish()?);
     }
-    Ok((arrow::compute::concat_batches(&eddyline_protocol::catalog::schema_of(&spec.columns), &batches)?, refused))
+    Ok((
+        arrow::compute::concat_batches(
+            &eddyline_protocol::catalog::schema_of(&spec.columns),
+            &batches,
+        )?,
+        refused,
+    ))
 }
 
 fn append(lines: &mut TextDecoder, text: &[u8], columns: &mut RowBatchBuilder) -> Result<()> {
     let appended = match lines {
         TextDecoder::Json(reader, _) => append_json(reader, text, columns),
         TextDecoder::Csv(decoder) => match decoder.split(text, true) {
-            CsvSplit::Malformed { why, .. } => return Err(Error::user(SqlState::BAD_COPY_FORMAT, format!("malformed record: {why}"))),
-            CsvSplit::Record { .. } | CsvSplit::Incomplete => columns.append(|row| decoder.fill(text, row)),
+            CsvSplit::Malformed { why, .. } => {
+                return Err(Error::user(
+                    SqlState::BAD_COPY_FORMAT,
+                    format!("malformed record: {why}"),
+                ));
+            }
+            CsvSplit::Record { .. } | CsvSplit::Incomplete => {
+                columns.append(|row| decoder.fill(text, row))
+            }
         },
     };
     appended.map_err(|(error, _)| error)
@@ -72,7 +98,9 @@ fn append(lines: &mut TextDecoder, text: &[u8], columns: &mut RowBatchBuilder) -
 /// The decoder for a file's records. A file without a header may be gone.
 async fn lines(opener: &FileOpener, columns: &RowBatchBuilder) -> Result<TextDecoder> {
     decoder_of_file(opener, columns).await.or_else(|error| match &opener.spec.encoding {
-        FileEncoding::Json(options) => Ok(TextDecoder::Json(JsonReader::new(*options), JsonLayout::Values)),
+        FileEncoding::Json(options) => {
+            Ok(TextDecoder::Json(JsonReader::new(*options), JsonLayout::Values))
+        }
         FileEncoding::Csv(options) if options.without_header => {
             Ok(TextDecoder::Csv(CsvDecoder::new(options.format.clone(), columns.names())))
         }
@@ -81,14 +109,23 @@ async fn lines(opener: &FileOpener, columns: &RowBatchBuilder) -> Result<TextDec
 }
 
 async fn decoder_of_file(opener: &FileOpener, columns: &RowBatchBuilder) -> Result<TextDecoder> {
-    let gone = || Error::user(SqlState::IO_ERROR, "the file no longer exists, so its header cannot be read");
+    let gone = || {
+        Error::user(SqlState::IO_ERROR, "the file no longer exists, so its header cannot be read")
+    };
     if !opener.spec.place.pattern.matches(&opener.name) {
-        return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "the file does not belong to the source"));
+        return Err(Error::user(
+            SqlState::INSUFFICIENT_PRIVILEGE,
+            "the file does not belong to the source",
+        ));
     }
     let (info, head) = opener.find().await?.ok_or_else(gone)?;
     match opener.text_start(info.size_bytes, &head, true, columns).await? {
-        TextStart::Found(mut lines, .., known) => opener.set_date_order(&known, &mut lines, &mut Default::default()).await.map(|_| lines),
+        TextStart::Found(mut lines, .., known) => {
+            opener.set_date_order(&known, &mut lines, &mut Default::default()).await.map(|_| lines)
+        }
         TextStart::Bad(record) => Err(Error::user(SqlState::BAD_COPY_FORMAT, record.message)),
-        TextStart::Incomplete => Err(Error::user(SqlState::BAD_COPY_FORMAT, "the file's header cannot be read")),
+        TextStart::Incomplete => {
+            Err(Error::user(SqlState::BAD_COPY_FORMAT, "the file's header cannot be read"))
+        }
     }
 }

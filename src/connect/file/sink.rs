@@ -77,13 +77,20 @@ impl FileSinkWriter {
 
     /// Manifests and completion markers, oldest first.
     async fn list(&self) -> Result<Vec<String>> {
-        Ok(self.objects.list_folder(&self.folder()).await?.into_iter().map(|info| info.name).collect())
+        Ok(self
+            .objects
+            .list_folder(&self.folder())
+            .await?
+            .into_iter()
+            .map(|info| info.name)
+            .collect())
     }
 
     /// Claims a range for this batch. Returns the manifests and markers of older batches.
     async fn claim(&self, manifest: &BatchManifest) -> Result<Vec<String>> {
         let name = self.manifest_name(manifest.start);
-        let text = serde_json::to_vec(manifest).map_err(|error| Error::internal(format!("a manifest cannot be written: {error}")))?;
+        let text = serde_json::to_vec(manifest)
+            .map_err(|error| Error::internal(format!("a manifest cannot be written: {error}")))?;
         if !self.objects.put_if_absent(&name, text.into()).await? {
             return Err(fenced_error());
         }
@@ -103,13 +110,27 @@ impl FileSinkWriter {
         folders: BTreeMap<String, Vec<u32>>,
         is_repeated: bool,
     ) -> Result<()> {
-        let is_stored = |column: &usize| !self.spec.levels.iter().any(|level| level.column == *column && level.dropped.is_none());
+        let is_stored = |column: &usize| {
+            !self.spec.levels.iter().any(|level| level.column == *column && level.dropped.is_none())
+        };
         let rows = rows.project(&(0..rows.num_columns()).filter(is_stored).collect::<Vec<_>>())?;
-        let prefix = chrono::DateTime::from_timestamp_millis(manifest.created_ms).unwrap_or_default().format(&self.spec.prefix).to_string();
+        let prefix = chrono::DateTime::from_timestamp_millis(manifest.created_ms)
+            .unwrap_or_default()
+            .format(&self.spec.prefix)
+            .to_string();
         let put = |(folder, picks): (String, Vec<u32>)| {
             // A batch without a manifest may be repeated with other rows.
-            let attempt = if self.spec.exactly_once { String::new() } else { format!("-{:x}", manifest.created_ms) };
-            let name = format!("{prefix}{folder}{}-{:020}{attempt}.{}", self.name, manifest.start, self.spec.output.extension());
+            let attempt = if self.spec.exactly_once {
+                String::new()
+            } else {
+                format!("-{:x}", manifest.created_ms)
+            };
+            let name = format!(
+                "{prefix}{folder}{}-{:020}{attempt}.{}",
+                self.name,
+                manifest.start,
+                self.spec.output.extension()
+            );
             let (rows, output, objects) = (rows.clone(), self.spec.output, self.objects.clone());
             async move {
                 if is_repeated && objects.stat(&name).await?.is_some() {
@@ -122,9 +143,15 @@ impl FileSinkWriter {
                         arrow::compute::take_record_batch(&rows, &UInt32Array::from(picks))?
                     })
                 };
-                let bytes = output.encode(&self.writers.start(take).await.join().await?, &self.writers).await?;
+                let bytes = output
+                    .encode(&self.writers.start(take).await.join().await?, &self.writers)
+                    .await?;
                 objects.put(&name, bytes.into()).await?;
-                if failpoint::hit("file_sink.written") { Err(Error::unavailable("fail point file_sink.written")) } else { Ok(()) }
+                if failpoint::hit("file_sink.written") {
+                    Err(Error::unavailable("fail point file_sink.written"))
+                } else {
+                    Ok(())
+                }
             }
         };
         let puts: Vec<_> = folders.into_iter().map(put).collect();
@@ -145,12 +172,16 @@ impl SinkWriter for FileSinkWriter {
             return Ok(None);
         }
         let names = self.list().await?;
-        let Some(newest) = names.iter().rfind(|name| !name.ends_with(DONE)) else { return Ok(Some(first)) };
+        let Some(newest) = names.iter().rfind(|name| !name.ends_with(DONE)) else {
+            return Ok(Some(first));
+        };
         if self.objects.stat(newest).await?.is_some_and(|info| info.size_bytes > MAX_WHOLE_BYTES) {
             return Err(too_large(format_args!("the manifest {newest}")));
         }
         let manifest: BatchManifest = serde_json::from_slice(&self.objects.get(newest).await?)
-            .map_err(|error| Error::corruption(format!("the manifest {newest} cannot be read: {error}")))?;
+            .map_err(|error| {
+                Error::corruption(format!("the manifest {newest} cannot be read: {error}"))
+            })?;
         if manifest.start < first {
             return Ok(Some(manifest.end));
         }
@@ -172,10 +203,17 @@ impl SinkWriter for FileSinkWriter {
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         let (start, digest) = (changes.end - changes.kinds.len() as i64, digest(&changes.rows));
         match &self.repeated {
-            Some((manifest, _)) if (manifest.start, manifest.end, manifest.digest) != (start, changes.end, digest) => {
-                let error =
-                    Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "the folder holds other rows of this sink, as after a restore");
-                return Ok(SinkWriteOutcome::Stopped(error.with_hint("Drop the sink, and create it with another path.")));
+            Some((manifest, _))
+                if (manifest.start, manifest.end, manifest.digest)
+                    != (start, changes.end, digest) =>
+            {
+                let error = Error::user(
+                    SqlState::NOT_IN_PREREQUISITE_STATE,
+                    "the folder holds other rows of this sink, as after a restore",
+                );
+                return Ok(SinkWriteOutcome::Stopped(
+                    error.with_hint("Drop the sink, and create it with another path."),
+                ));
             }
             Some((_, true)) => {
                 self.repeated = None;
@@ -186,9 +224,13 @@ impl SinkWriter for FileSinkWriter {
         let (mut folders, mut rejected) = (BTreeMap::<String, Vec<u32>>::new(), Vec::new());
         {
             let folder_of = partition::folders(&self.spec.levels, &changes.rows);
-            for row in (0..changes.kinds.len()).filter(|row| changes.kinds.value(*row) != change::SKIPPED) {
-                folder_of(row)
-                    .map_or_else(|error| rejected.push((row, error)), |folder| folders.entry(folder).or_default().push(row as u32));
+            for row in
+                (0..changes.kinds.len()).filter(|row| changes.kinds.value(*row) != change::SKIPPED)
+            {
+                folder_of(row).map_or_else(
+                    |error| rejected.push((row, error)),
+                    |folder| folders.entry(folder).or_default().push(row as u32),
+                );
             }
         }
         if rejected.is_empty() {
@@ -199,12 +241,26 @@ impl SinkWriter for FileSinkWriter {
             return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }
         let repeated = self.repeated.take().map(|(manifest, _)| manifest);
-        let new = BatchManifest { start, end: changes.end, created_ms: clock::unix_millis() as i64, digest };
+        let new = BatchManifest {
+            start,
+            end: changes.end,
+            created_ms: clock::unix_millis() as i64,
+            digest,
+        };
         if !self.spec.exactly_once {
-            return self.put_files(&new, &changes.rows, folders, false).await.map(|()| SinkWriteOutcome::All);
+            return self
+                .put_files(&new, &changes.rows, folders, false)
+                .await
+                .map(|()| SinkWriteOutcome::All);
         }
         let older = if repeated.is_some() { Vec::new() } else { self.claim(&new).await? };
-        self.put_files(repeated.as_ref().unwrap_or(&new), &changes.rows, folders, repeated.is_some()).await?;
+        self.put_files(
+            repeated.as_ref().unwrap_or(&new),
+            &changes.rows,
+            folders,
+            repeated.is_some(),
+        )
+        .await?;
         self.objects.put(&format!("{}{DONE}", self.manifest_name(start)), "done".into()).await?;
         for name in older {
             // A failure only wastes space, and the next batch retries.

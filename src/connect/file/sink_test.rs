@@ -11,9 +11,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 async fn writer(folder: &Path, first: i64) -> (FileSinkWriter, Option<i64>) {
-    let options = [("path", folder.to_str().unwrap()), ("partition_by", "part")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let options = [("path", folder.to_str().unwrap()), ("partition_by", "part")]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
     let columns = ["n", "part"].map(|name| ColumnDef::new(name, DataType::Int64)).into();
-    let spec = ConnectorSpec { connector: "file".into(), options: options.into(), encode: "json".into(), columns, ..Default::default() };
+    let spec = ConnectorSpec {
+        connector: "file".into(),
+        options: options.into(),
+        encode: "json".into(),
+        columns,
+        ..Default::default()
+    };
     let opening = SinkWriterParams {
         relation: Default::default(),
         name: "s".into(),
@@ -32,21 +39,35 @@ async fn writer(folder: &Path, first: i64) -> (FileSinkWriter, Option<i64>) {
 }
 
 fn changes(positions: Range<i64>, first_value: i64) -> SinkChanges {
-    let column = |value: &dyn Fn(i64) -> i64| Arc::new(Int64Array::from_iter_values(positions.clone().map(value))) as ArrayRef;
-    let rows = RecordBatch::try_from_iter([("n", column(&|n| n + first_value)), ("part", column(&|n| n % 2))]).unwrap();
-    SinkChanges { kinds: Int16Array::from(vec![change::PUT; rows.num_rows()]), rows, end: positions.end }
+    let column = |value: &dyn Fn(i64) -> i64| {
+        Arc::new(Int64Array::from_iter_values(positions.clone().map(value))) as ArrayRef
+    };
+    let rows = RecordBatch::try_from_iter([
+        ("n", column(&|n| n + first_value)),
+        ("part", column(&|n| n % 2)),
+    ])
+    .unwrap();
+    SinkChanges {
+        kinds: Int16Array::from(vec![change::PUT; rows.num_rows()]),
+        rows,
+        end: positions.end,
+    }
 }
 
 fn files(folder: &Path) -> Vec<PathBuf> {
-    let mut all: Vec<PathBuf> =
-        (0..2).flat_map(|part| std::fs::read_dir(folder.join(format!("part={part}"))).unwrap()).map(|f| f.unwrap().path()).collect();
+    let mut all: Vec<PathBuf> = (0..2)
+        .flat_map(|part| std::fs::read_dir(folder.join(format!("part={part}"))).unwrap())
+        .map(|f| f.unwrap().path())
+        .collect();
     all.sort();
     all
 }
 
 fn stored(folder: &Path) -> Vec<i64> {
-    let text: String = files(folder).iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
-    let mut all: Vec<i64> = text.lines().map(|line| line[5..line.len() - 1].parse().unwrap()).collect();
+    let text: String =
+        files(folder).iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
+    let mut all: Vec<i64> =
+        text.lines().map(|line| line[5..line.len() - 1].parse().unwrap()).collect();
     all.sort_unstable();
     all
 }
@@ -54,7 +75,8 @@ fn stored(folder: &Path) -> Vec<i64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_batch_is_repeated_with_its_own_range() {
     let dir = tempfile::tempdir().unwrap();
-    let ((mut first, _), (mut zombie, _)) = (writer(dir.path(), 0).await, writer(dir.path(), 0).await);
+    let ((mut first, _), (mut zombie, _)) =
+        (writer(dir.path(), 0).await, writer(dir.path(), 0).await);
     assert!(matches!(first.write(changes(0..10, 0)).await, Ok(SinkWriteOutcome::All)));
     assert!(zombie.write(changes(0..14, 0)).await.is_err(), "the range is taken");
     // As if it had crashed after one of its two files.
@@ -69,7 +91,13 @@ async fn a_batch_is_repeated_with_its_own_range() {
     assert_eq!(stored(dir.path()), (0..20).collect::<Vec<_>>());
     assert_eq!(writer(dir.path(), 20).await.1, Some(20));
     let (mut restored, position) = writer(dir.path(), 0).await;
-    assert!(position == Some(10) && matches!(restored.write(changes(10..20, 100)).await, Ok(SinkWriteOutcome::Stopped(_))));
+    assert!(
+        position == Some(10)
+            && matches!(
+                restored.write(changes(10..20, 100)).await,
+                Ok(SinkWriteOutcome::Stopped(_))
+            )
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -77,7 +105,11 @@ async fn an_unfinished_batch_of_format_1_is_completed() {
     let (dir, name) = (tempfile::tempdir().unwrap(), format!("{:020}", 0));
     let manifests = dir.path().join("_eddyline/s");
     std::fs::create_dir_all(&manifests).unwrap();
-    std::fs::write(manifests.join(name), include_bytes!("../../../tests/upgrade/file-sink/manifest.json")).unwrap();
+    std::fs::write(
+        manifests.join(name),
+        include_bytes!("../../../tests/upgrade/file-sink/manifest.json"),
+    )
+    .unwrap();
     let (mut writer, position) = writer(dir.path(), 0).await;
     assert_eq!((position, writer.batching().exact_end), (Some(0), Some(10)));
     assert!(matches!(writer.write(changes(0..10, 0)).await, Ok(SinkWriteOutcome::All)));

@@ -60,17 +60,26 @@ impl FileSnapshot {
     /// Lists the files of an authorized connector. Fails if there is none.
     pub async fn list(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<Self> {
         let mut spec = crate::common::of_source(spec)?.own;
-        let place =
-            super::FileLocation::parse(&super::store_options::path(&spec, &mut crate::options::OptionReader::new(&spec.options), true)?)?;
+        let place = super::FileLocation::parse(&super::store_options::path(
+            &spec,
+            &mut crate::options::OptionReader::new(&spec.options),
+            true,
+        )?)?;
         let mut store = SourceStore::open(&place.store_url, access)?;
         store.is_patient = false;
         let files = super::reader::list(&store.objects, &place).await?;
         let Some(first) = files.first() else {
             let message = match &place.pattern.exact {
-                Some(name) => format!("file \"{}\" does not exist on the server", place.shown(name)),
-                None => format!("no file in \"{}\" matches the path", place.shown(&place.pattern.folder)),
+                Some(name) => {
+                    format!("file \"{}\" does not exist on the server", place.shown(name))
+                }
+                None => format!(
+                    "no file in \"{}\" matches the path",
+                    place.shown(&place.pattern.folder)
+                ),
             };
-            return Err(Error::user(UNDEFINED_FILE, message).with_hint("A folder's path ends with a slash."));
+            return Err(Error::user(UNDEFINED_FILE, message)
+                .with_hint("A folder's path ends with a slash."));
         };
         if spec.encode.is_empty() {
             encoding_of_name(&first.name).unwrap_or_default().clone_into(&mut spec.encode);
@@ -79,10 +88,20 @@ impl FileSnapshot {
     }
 
     /// A file that a client has sent, with the name and the options of its encoding.
-    pub async fn of_upload(content: Bytes, encode: String, options: Vec<(String, String)>) -> Result<Self> {
+    pub async fn of_upload(
+        content: Bytes,
+        encode: String,
+        options: Vec<(String, String)>,
+    ) -> Result<Self> {
         let path = [("path".to_owned(), UPLOAD_PATH.to_owned())].into();
         let encode_options = options.into_iter().collect();
-        let spec = ConnectorSpec { connector: "file".into(), options: path, encode, encode_options, ..ConnectorSpec::default() };
+        let spec = ConnectorSpec {
+            connector: "file".into(),
+            options: path,
+            encode,
+            encode_options,
+            ..ConnectorSpec::default()
+        };
         let place = FileSpec::parse(&spec)?.place;
         let objects = ObjectStorage::open("memory://")?;
         objects.put(place.pattern.exact.as_deref().unwrap_or_default(), content).await?;
@@ -115,11 +134,19 @@ impl FileSnapshot {
         let sampled = spread(&files, SAMPLED_FILES);
         for file in &sampled {
             let opener = self.opener(file)?;
-            let max_bytes = (SAMPLED_BYTES / sampled.len()).max(if opener.split() == UPLOAD_PATH { file.size_bytes as usize } else { 0 });
-            sample(&opener, max_bytes, &mut sampler).await.map_err(|error| in_file(error, &opener.split()))?;
+            let max_bytes = (SAMPLED_BYTES / sampled.len()).max(if opener.split() == UPLOAD_PATH {
+                file.size_bytes as usize
+            } else {
+                0
+            });
+            sample(&opener, max_bytes, &mut sampler)
+                .await
+                .map_err(|error| in_file(error, &opener.split()))?;
         }
         for file in files {
-            for (name, value) in partition::folder_values(file.name.strip_prefix(&spec.place.pattern.folder).unwrap_or_default()) {
+            for (name, value) in partition::folder_values(
+                file.name.strip_prefix(&spec.place.pattern.folder).unwrap_or_default(),
+            ) {
                 sampler.add_partition(name, value.as_deref())?;
             }
         }
@@ -130,10 +157,13 @@ impl FileSnapshot {
     /// All rows, with the connector's columns.
     pub fn rows(mut self) -> BoxStream<'static, Result<RecordBatch>> {
         let is_only_file = self.files.len() == 1;
-        let openers = stream::iter(std::mem::take(&mut self.files)).map(move |file| self.opener(&file));
+        let openers =
+            stream::iter(std::mem::take(&mut self.files)).map(move |file| self.opener(&file));
         let files = openers.and_then(FileOpener::open).try_filter_map(move |opened| {
             std::future::ready(match opened {
-                FileOpenOutcome::File(file) => Ok(Some(stream::try_unfold(file, move |file| next_rows(file, is_only_file)))),
+                FileOpenOutcome::File(file) => {
+                    Ok(Some(stream::try_unfold(file, move |file| next_rows(file, is_only_file))))
+                }
                 FileOpenOutcome::Abandoned(_, record) => Err(failure(&record)),
                 FileOpenOutcome::Nothing => Ok(None),
             })
@@ -145,19 +175,33 @@ impl FileSnapshot {
 async fn sample(opener: &FileOpener, max_bytes: usize, sampler: &mut SchemaSampler) -> Result<()> {
     let Some((info, head)) = opener.find().await? else { return Ok(()) };
     let csv = match &opener.spec.encoding {
-        FileEncoding::Parquet => return sampler.add_declared(arrow_columns(&ParquetFile::schema(opener, info.size_bytes).await?)),
+        FileEncoding::Parquet => {
+            return sampler
+                .add_declared(arrow_columns(&ParquetFile::schema(opener, info.size_bytes).await?));
+        }
         FileEncoding::Avro => {
             let mut container = AvroContainer::open(&head, &[])?;
             if container.is_none() {
-                container = AvroContainer::open(&opener.read(0..info.size_bytes.min(MAX_WHOLE_BYTES)).await?.unwrap_or_default(), &[])?;
+                container = AvroContainer::open(
+                    &opener
+                        .read(0..info.size_bytes.min(MAX_WHOLE_BYTES))
+                        .await?
+                        .unwrap_or_default(),
+                    &[],
+                )?;
             }
-            return container.map_or(Ok(()), |container| sampler.add_declared(container.reader.schema().columns()));
+            return container.map_or(Ok(()), |container| {
+                sampler.add_declared(container.reader.schema().columns())
+            });
         }
         FileEncoding::Csv(options) => Some(options),
         FileEncoding::Json(_) => None,
     };
     let known = opener.text_head(info.size_bytes, &head, max_bytes).await??;
-    let (text, is_whole) = (known.bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&known.bytes), known.bytes.len() as u64 >= known.size);
+    let (text, is_whole) = (
+        known.bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&known.bytes),
+        known.bytes.len() as u64 >= known.size,
+    );
     if let Some(error) = str::from_utf8(text).err().filter(|error| error.error_len().is_some()) {
         let line = memchr::memchr_iter(b'\n', &text[..error.valid_up_to()]).count() + 1;
         return Err(Error::user(SqlState("22021"), format!("line {line} is not UTF-8"))
@@ -169,14 +213,19 @@ async fn sample(opener: &FileOpener, max_bytes: usize, sampler: &mut SchemaSampl
     })
 }
 
-async fn next_rows(mut file: OpenFile, is_only_file: bool) -> Result<Option<(RecordBatch, OpenFile)>> {
+async fn next_rows(
+    mut file: OpenFile,
+    is_only_file: bool,
+) -> Result<Option<(RecordBatch, OpenFile)>> {
     tokio::task::yield_now().await;
     let Some(batch) = file.next(BATCH_ROWS).await? else {
         let OpenFile::Text(file) = file else { return Ok(None) };
         return file.unclosed_array().map_or(Ok(None), |record| Err(failure(&record)));
     };
     // A column that only other files have is NULL.
-    let is_harmless = |record: &ErrorRecord| !is_only_file && record.sqlstate == SqlState::UNDEFINED_COLUMN.0 && record.payload.is_none();
+    let is_harmless = |record: &ErrorRecord| {
+        !is_only_file && record.sqlstate == SqlState::UNDEFINED_COLUMN.0 && record.payload.is_none()
+    };
     match batch.errors.iter().find(|record| !is_harmless(record)) {
         Some(record) => Err(failure(record)),
         None => Ok(Some((batch.rows, file))),
@@ -188,9 +237,16 @@ fn in_file(error: Error, file: &str) -> Error {
 }
 
 fn failure(record: &ErrorRecord) -> Error {
-    let position: serde_json::Value = serde_json::from_str(record.source_position.as_deref().unwrap_or_default()).unwrap_or_default();
-    let place = ["line", "row"].into_iter().find_map(|unit| Some(format!("{unit} {}: ", position.get(unit)?))).unwrap_or_default();
-    let error =
-        Error::user(SqlState::of_code(&record.sqlstate), format!("{place}{}", record.message.replace(super::open::NULL_IN_ALL_ROWS, "")));
+    let position: serde_json::Value =
+        serde_json::from_str(record.source_position.as_deref().unwrap_or_default())
+            .unwrap_or_default();
+    let place = ["line", "row"]
+        .into_iter()
+        .find_map(|unit| Some(format!("{unit} {}: ", position.get(unit)?)))
+        .unwrap_or_default();
+    let error = Error::user(
+        SqlState::of_code(&record.sqlstate),
+        format!("{place}{}", record.message.replace(super::open::NULL_IN_ALL_ROWS, "")),
+    );
     in_file(error, position["file"].as_str().unwrap_or_default())
 }

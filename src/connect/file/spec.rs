@@ -73,35 +73,54 @@ impl FileSpec {
         if !matches!(spec.format.as_str(), "" | "plain") {
             return Err(Error::user(
                 SqlState::INVALID_PARAMETER_VALUE,
-                format!("connector \"{}\" cannot read FORMAT {}", spec.connector, spec.format.to_uppercase()),
+                format!(
+                    "connector \"{}\" cannot read FORMAT {}",
+                    spec.connector,
+                    spec.format.to_uppercase()
+                ),
             )
             .with_hint("Use FORMAT PLAIN."));
         }
         let mut encode = OptionReader::new(&spec.encode_options);
-        let (_, encoding) = encodings::parse(spec, &mut encode, "read", |encoding| encoding.read_files)?;
+        let (_, encoding) =
+            encodings::parse(spec, &mut encode, "read", |encoding| encoding.read_files)?;
         let is_text = matches!(encoding, FileEncoding::Csv(_) | FileEncoding::Json(_));
         let charset = if is_text { encodings::charset(&mut encode)? } else { None };
-        let date_order = if is_text { encoding.locale().date_order } else { encodings::date_order(&mut encode)? };
+        let date_order = if is_text {
+            encoding.locale().date_order
+        } else {
+            encodings::date_order(&mut encode)?
+        };
         encodings::finish(spec, encode)?;
         let mut options = OptionReader::new(&spec.options);
         let place = FileLocation::parse(&super::store_options::path(spec, &mut options, true)?)?;
         let mode = match options.text("mode").unwrap_or("immutable") {
             "immutable" => FileReadMode::Immutable,
             "append" if encoding == FileEncoding::Parquet => {
-                return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "option \"mode\" cannot be \"append\" for Parquet files")
-                    .with_hint("A Parquet file ends with its index and cannot grow: use mode = 'immutable'."));
+                return Err(Error::user(
+                    SqlState::INVALID_PARAMETER_VALUE,
+                    "option \"mode\" cannot be \"append\" for Parquet files",
+                )
+                .with_hint(
+                    "A Parquet file ends with its index and cannot grow: use mode = 'immutable'.",
+                ));
             }
             "append" => FileReadMode::Append,
             other => return Err(invalid("mode", other, "'immutable' or 'append'")),
         };
         let poll_interval = options.duration("poll_interval", Duration::from_secs(1))?;
         if poll_interval < Duration::from_millis(1) {
-            return Err(invalid("poll_interval", options.text("poll_interval").unwrap_or_default(), "at least 1ms"));
+            return Err(invalid(
+                "poll_interval",
+                options.text("poll_interval").unwrap_or_default(),
+                "at least 1ms",
+            ));
         }
         let settle = options.duration("settle", Duration::from_millis(500))?;
         let bounded = options.flag("bounded", false)?;
         let max_record_bytes = options.number("max_record_bytes", 1, 16 << 20)? as usize;
-        let max_decompressed_bytes = options.parse("max_decompressed_bytes", "a number of bytes")?;
+        let max_decompressed_bytes =
+            options.parse("max_decompressed_bytes", "a number of bytes")?;
         options.finish(&format!("connector \"{}\"", spec.connector))?;
         Ok(FileSpec {
             place,
@@ -119,11 +138,17 @@ impl FileSpec {
 
     /// The maximum decompressed size for a compressed size.
     pub(crate) fn decompression_limit(&self, bytes: u64) -> u64 {
-        self.max_decompressed_bytes.unwrap_or(bytes.saturating_mul(LIMIT_RATIO).max(MIN_DECOMPRESSION_LIMIT)).min(u64::MAX - 1)
+        self.max_decompressed_bytes
+            .unwrap_or(bytes.saturating_mul(LIMIT_RATIO).max(MIN_DECOMPRESSION_LIMIT))
+            .min(u64::MAX - 1)
     }
 }
 
 /// Names the option in an error about the decompression limit.
 pub(super) fn with_limit_hint(error: Error) -> Error {
-    if error.sqlstate() == SqlState::LIMIT_EXCEEDED { error.with_hint("Raise option \"max_decompressed_bytes\".") } else { error }
+    if error.sqlstate() == SqlState::LIMIT_EXCEEDED {
+        error.with_hint("Raise option \"max_decompressed_bytes\".")
+    } else {
+        error
+    }
 }

@@ -41,11 +41,19 @@ const AZURE: BucketOptions = BucketOptions {
 const GCS: BucketOptions = BucketOptions {
     bucket: "gcs.bucket_name",
     folder: "gcs.path",
-    parameters: &[("gcs.endpoint_url", "endpoint"), ("gcs.credential", "credential"), ("gcs.service_account", "service_account")],
+    parameters: &[
+        ("gcs.endpoint_url", "endpoint"),
+        ("gcs.credential", "credential"),
+        ("gcs.service_account", "service_account"),
+    ],
 };
 
 /// The path or URL of a source's files or of a sink's folder.
-pub(super) fn path(spec: &ConnectorSpec, options: &mut OptionReader<'_>, is_source: bool) -> Result<String> {
+pub(super) fn path(
+    spec: &ConnectorSpec,
+    options: &mut OptionReader<'_>,
+    is_source: bool,
+) -> Result<String> {
     let names = match spec.connector.as_str() {
         "s3" => S3,
         "azblob" => AZURE,
@@ -56,7 +64,14 @@ pub(super) fn path(spec: &ConnectorSpec, options: &mut OptionReader<'_>, is_sour
                 .required("path", "a path or URL such as '/dir/flights-*.csv' or 's3://bucket/prefix/*.parquet?region=..'")?
                 .to_owned());
         }
-        _ => return Ok(options.required("path", "a path or URL such as '/dir/' or 's3://bucket/prefix/?region=..'")?.to_owned()),
+        _ => {
+            return Ok(options
+                .required(
+                    "path",
+                    "a path or URL such as '/dir/' or 's3://bucket/prefix/?region=..'",
+                )?
+                .to_owned());
+        }
     };
     let bucket = options.required(names.bucket, "the bucket")?;
     let folder = options.text(names.folder).unwrap_or_default();
@@ -72,9 +87,14 @@ pub(super) fn path(spec: &ConnectorSpec, options: &mut OptionReader<'_>, is_sour
         }
         url = format!("{}/{pattern}", url.trim_end_matches('/'));
     }
-    let encoded = |value: &str| form_urlencoded::byte_serialize(value.as_bytes()).collect::<String>().replace('+', "%20");
-    let query: Vec<String> =
-        names.parameters.iter().filter_map(|(given, name)| Some(format!("{name}={}", encoded(options.text(given)?)))).collect();
+    let encoded = |value: &str| {
+        form_urlencoded::byte_serialize(value.as_bytes()).collect::<String>().replace('+', "%20")
+    };
+    let query: Vec<String> = names
+        .parameters
+        .iter()
+        .filter_map(|(given, name)| Some(format!("{name}={}", encoded(options.text(given)?))))
+        .collect();
     Ok(if query.is_empty() { url } else { format!("{url}?{}", query.join("&")) })
 }
 

@@ -90,7 +90,11 @@ pub(super) struct TextFileParams {
 }
 
 /// Appends the row of one JSON record.
-pub(super) fn append_json(reader: &mut JsonReader, text: &[u8], columns: &mut RowBatchBuilder) -> Result<(), RecordError> {
+pub(super) fn append_json(
+    reader: &mut JsonReader,
+    text: &[u8],
+    columns: &mut RowBatchBuilder,
+) -> Result<(), RecordError> {
     match reader.open(text, columns.names()).map_err(record_error)? {
         Some(record) => columns.append(|row| record.fill(row)),
         None => Ok(()),
@@ -99,7 +103,18 @@ pub(super) fn append_json(reader: &mut JsonReader, text: &[u8], columns: &mut Ro
 
 impl TextFile {
     pub(super) fn new(opening: TextFileParams) -> Self {
-        let TextFileParams { content, size, split, lines, columns, errors, tail, max_record_bytes, state, known } = opening;
+        let TextFileParams {
+            content,
+            size,
+            split,
+            lines,
+            columns,
+            errors,
+            tail,
+            max_record_bytes,
+            state,
+            known,
+        } = opening;
         let mut file = TextFile {
             content: Some(content),
             size,
@@ -128,14 +143,20 @@ impl TextFile {
         while !self.is_over {
             let stop = self.decode(max_rows.max(1));
             self.is_over = stop == DecodeStop::NeedsInput && self.fetched >= self.size;
-            self.state.done = self.is_over && (self.tail != LastLinePolicy::Doubtful || self.state.at >= self.size);
-            if self.is_over || stop == DecodeStop::Full || self.columns.rows() > 0 || !self.errors.is_empty() {
+            self.state.done = self.is_over
+                && (self.tail != LastLinePolicy::Doubtful || self.state.at >= self.size);
+            if self.is_over
+                || stop == DecodeStop::Full
+                || self.columns.rows() > 0
+                || !self.errors.is_empty()
+            {
                 return self.emit().map(Some);
             }
             let (content, piece) = self.pending.wait().await?;
             self.content = Some(content);
             let changed = || Error::user(SqlState::IO_ERROR, "the file changed while it was read");
-            match piece?.and_then(|bytes| if bytes.is_empty() { Err(changed()) } else { Ok(bytes) }) {
+            match piece?.and_then(|bytes| if bytes.is_empty() { Err(changed()) } else { Ok(bytes) })
+            {
                 Ok(bytes) => {
                     self.buffer.drain(..self.position);
                     self.buffer_at += std::mem::take(&mut self.position) as u64;
@@ -144,7 +165,14 @@ impl TextFile {
                     self.fetch_ahead();
                 }
                 Err(error) => {
-                    self.errors.push(decode_error("source", &error, None, &self.split, Some(self.state.line), None));
+                    self.errors.push(decode_error(
+                        "source",
+                        &error,
+                        None,
+                        &self.split,
+                        Some(self.state.line),
+                        None,
+                    ));
                     (self.state, self.is_over) = (std::mem::take(&mut self.state).abandon(), true);
                     return self.emit().map(Some);
                 }
@@ -156,15 +184,21 @@ impl TextFile {
     /// Warnings for columns that no field of the last batch fills. For CSV they were already raised from the header.
     pub(super) fn missing_columns(&mut self, missing: &mut MissingColumns) -> Vec<ErrorRecord> {
         match self.lines {
-            TextDecoder::Json(..) => missing.observe(&mut self.columns, || Some(serde_json::json!({ "file": self.split }).to_string())),
+            TextDecoder::Json(..) => missing.observe(&mut self.columns, || {
+                Some(serde_json::json!({ "file": self.split }).to_string())
+            }),
             TextDecoder::Csv(_) => Vec::new(),
         }
     }
 
     /// The error of a file that was read from start to end, if it is cut off between two records.
     pub(super) fn unclosed_array(&self) -> Option<ErrorRecord> {
-        let error = Error::user(SqlState::INVALID_TEXT, "the file is truncated: its array has no closing bracket");
-        self.is_in_array.then(|| decode_error("decode", &error, None, &self.split, Some(self.state.line), None))
+        let error = Error::user(
+            SqlState::INVALID_TEXT,
+            "the file is truncated: its array has no closing bracket",
+        );
+        self.is_in_array
+            .then(|| decode_error("decode", &error, None, &self.split, Some(self.state.line), None))
     }
 
     fn fetch_ahead(&mut self) {
@@ -186,7 +220,10 @@ impl TextFile {
         let last = self.tail == LastLinePolicy::Final && self.fetched >= self.size;
         let start = self.position;
         loop {
-            if self.columns.rows() >= max_rows || self.errors.len() >= MAX_RECORDS_PER_EPOCH || self.position - start >= BATCH_BYTES {
+            if self.columns.rows() >= max_rows
+                || self.errors.len() >= MAX_RECORDS_PER_EPOCH
+                || self.position - start >= BATCH_BYTES
+            {
                 return DecodeStop::Full;
             }
             if self.position == self.buffer.len() && self.skipping.is_none() {
@@ -220,13 +257,21 @@ impl TextFile {
             // All records may be on one line.
             position["byte"] = self.state.at.into();
         }
-        let is_charset = error.sqlstate().0 == "22021" && error.hint().is_none() && !error.message().contains("0x00");
+        let is_charset = error.sqlstate().0 == "22021"
+            && error.hint().is_none()
+            && !error.message().contains("0x00");
         let error = if is_charset {
             error.with_hint("If the file is not UTF-8, set the option encoding after ENCODE, such as 'win1252'.")
         } else {
             error
         };
-        self.errors.push(error_at(&position, "decode", &error, column, Some(&self.buffer[self.position..self.position + bytes])));
+        self.errors.push(error_at(
+            &position,
+            "decode",
+            &error,
+            column,
+            Some(&self.buffer[self.position..self.position + bytes]),
+        ));
     }
 
     /// Decodes the record at the position; false: it does not end in the buffer.
@@ -239,17 +284,33 @@ impl TextFile {
         let found = match &mut self.lines {
             TextDecoder::Csv(decoder) => match decoder.split(text, last) {
                 CsvSplit::Incomplete => None,
-                CsvSplit::Malformed { len, lines, why } => {
-                    Some((len, lines, Err(record_error(Error::user(SqlState::BAD_COPY_FORMAT, why)))))
+                CsvSplit::Malformed { len, lines, why } => Some((
+                    len,
+                    lines,
+                    Err(record_error(Error::user(SqlState::BAD_COPY_FORMAT, why))),
+                )),
+                CsvSplit::Record { len, lines }
+                    if decoder.is_skipped(text, self.columns.names().len()) =>
+                {
+                    Some((len, lines, Ok(())))
                 }
-                CsvSplit::Record { len, lines } if decoder.is_skipped(text, self.columns.names().len()) => Some((len, lines, Ok(()))),
-                CsvSplit::Record { len, lines } => Some((len, lines, self.columns.append(|row| decoder.fill(text, row)))),
+                CsvSplit::Record { len, lines } => {
+                    Some((len, lines, self.columns.append(|row| decoder.fill(text, row))))
+                }
             },
             TextDecoder::Json(reader, JsonLayout::Lines(newline)) => {
                 // A complete object cannot be truncated.
-                let is_at_end = self.tail == LastLinePolicy::Doubtful && self.fetched >= self.size && window == room;
-                let is_complete = || is_at_end && json::text(text).is_ok_and(|text| matches!(Datum::parse_json(text), Ok(Datum::Json(_))));
-                let len = memchr::memchr(*newline, text).map(|end| end + 1).or_else(|| (last || is_complete()).then_some(window));
+                let is_at_end = self.tail == LastLinePolicy::Doubtful
+                    && self.fetched >= self.size
+                    && window == room;
+                let is_complete = || {
+                    is_at_end
+                        && json::text(text)
+                            .is_ok_and(|text| matches!(Datum::parse_json(text), Ok(Datum::Json(_))))
+                };
+                let len = memchr::memchr(*newline, text)
+                    .map(|end| end + 1)
+                    .or_else(|| (last || is_complete()).then_some(window));
                 len.map(|len| match text[..len].trim_ascii_end() {
                     [] => (len, 1, Ok(())),
                     line => (len, 1, append_json(reader, line, &mut self.columns)),
@@ -258,11 +319,12 @@ impl TextFile {
             TextDecoder::Json(reader, JsonLayout::Values) => {
                 let lines = |len: usize| memchr::memchr_iter(b'\n', &text[..len]).count() as u64;
                 match separators(text) {
-                    0 => value_end(text)
-                        .or(last.then_some(window))
-                        .map(|len| (len, lines(len), append_json(reader, &text[..len], &mut self.columns))),
+                    0 => value_end(text).or(last.then_some(window)).map(|len| {
+                        (len, lines(len), append_json(reader, &text[..len], &mut self.columns))
+                    }),
                     len => {
-                        self.is_in_array = memchr::memrchr2(b'[', b']', &text[..len]).map_or(self.is_in_array, |at| text[at] == b'[');
+                        self.is_in_array = memchr::memrchr2(b'[', b']', &text[..len])
+                            .map_or(self.is_in_array, |at| text[at] == b'[');
                         Some((len, lines(len), Ok(())))
                     }
                 }
@@ -284,8 +346,12 @@ impl TextFile {
         let text = &self.buffer[self.position..self.position + window];
         if let TextDecoder::Json(_, JsonLayout::Values) = self.lines {
             // Nested values could be mistaken for records.
-            self.reject(record_error(self.too_long().context("the rest of the file is not read")), window);
-            (self.state, self.fetched, self.position) = (std::mem::take(&mut self.state).abandon(), self.size, self.buffer.len());
+            self.reject(
+                record_error(self.too_long().context("the rest of the file is not read")),
+                window,
+            );
+            (self.state, self.fetched, self.position) =
+                (std::mem::take(&mut self.state).abandon(), self.size, self.buffer.len());
             self.tail = LastLinePolicy::Final;
             return;
         }
@@ -310,7 +376,14 @@ impl TextFile {
         let bytes = end.unwrap_or(rest.len());
         if whole {
             let payload = self.skipping.take().unwrap_or_default();
-            self.errors.push(decode_error("decode", &self.too_long(), None, &self.split, Some(self.state.line), Some(&payload)));
+            self.errors.push(decode_error(
+                "decode",
+                &self.too_long(),
+                None,
+                &self.split,
+                Some(self.state.line),
+                Some(&payload),
+            ));
             self.consume(bytes, 1);
         } else {
             self.position += bytes;
@@ -319,7 +392,10 @@ impl TextFile {
     }
 
     fn too_long(&self) -> Error {
-        Error::user(SqlState::LIMIT_EXCEEDED, format!("the record is longer than {} bytes", self.max_record_bytes))
-            .with_hint("Raise option \"max_record_bytes\".")
+        Error::user(
+            SqlState::LIMIT_EXCEEDED,
+            format!("the record is longer than {} bytes", self.max_record_bytes),
+        )
+        .with_hint("Raise option \"max_record_bytes\".")
     }
 }

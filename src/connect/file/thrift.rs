@@ -51,7 +51,10 @@ impl ThriftWalker<'_> {
     }
 
     fn skip(&mut self, bytes: u64) -> Option<()> {
-        self.at = self.at.checked_add(usize::try_from(bytes).ok()?).filter(|end| *end <= self.bytes.len())?;
+        self.at = self
+            .at
+            .checked_add(usize::try_from(bytes).ok()?)
+            .filter(|end| *end <= self.bytes.len())?;
         Some(())
     }
 
@@ -63,7 +66,11 @@ impl ThriftWalker<'_> {
                 self.cuts.extend(cut_from.map(|from| from..start));
                 return Some(());
             }
-            number = if header >> 4 == 0 { self.varint()? >> 1 } else { number.checked_add(u64::from(header >> 4))? };
+            number = if header >> 4 == 0 {
+                self.varint()? >> 1
+            } else {
+                number.checked_add(u64::from(header >> 4))?
+            };
             if number >= FIRST_OPTIONAL && self.path == COLUMN_METADATA {
                 cut_from.get_or_insert(start);
             }
@@ -100,7 +107,9 @@ mod tests {
 
     #[test]
     fn only_the_last_fields_of_a_columns_metadata_go() {
-        let footer = |extra: &[u8]| [&[0x49, 0x1c, 0x19, 0x1c, 0x3c, 0x15, 2][..], extra, &[0, 0, 0xf5, 6, 0, 0]].concat();
+        let footer = |extra: &[u8]| {
+            [&[0x49, 0x1c, 0x19, 0x1c, 0x3c, 0x15, 2][..], extra, &[0, 0, 0xf5, 6, 0, 0]].concat()
+        };
         assert_eq!(without_optional_fields(&footer(&[0xe9, 0x1c, 0x15, 0, 0])), Some(footer(&[])));
         assert_eq!(without_optional_fields(&[0x19; 100]), None);
     }

@@ -3,9 +3,14 @@
 use super::options::table_settings;
 use crate::access::AccessPolicy;
 use crate::options::OptionReader;
-use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options};
+use crate::sink::{
+    SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options,
+};
 use async_trait::async_trait;
-use eddyline_iceberg::{CatalogLocation, IcebergTable, MaintenancePolicy, TableCommitter, TableDeclaration, TableSettings};
+use eddyline_iceberg::{
+    CatalogLocation, IcebergTable, MaintenancePolicy, TableCommitter, TableDeclaration,
+    TableSettings,
+};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
 use eddyline_protocol::plan::SinkMode;
@@ -34,24 +39,38 @@ impl IcebergSinkSpec {
         planner_options(&mut options);
         let settings = table_settings(spec, &mut options, access)?;
         options.choice("write_mode", &[("merge-on-read", ())])?;
-        ["enable_pk_index", "is_exactly_once"].into_iter().try_for_each(|name| options.choice(name, &[("true", ())]).map(drop))?;
+        ["enable_pk_index", "is_exactly_once"]
+            .into_iter()
+            .try_for_each(|name| options.choice(name, &[("true", ())]).map(drop))?;
         let creates = options.flag("create_table_if_not_exists", false)?;
-        let commit_interval = Duration::from_secs(options.number("commit_checkpoint_interval", 1, 60)?).min(DAY);
+        let commit_interval =
+            Duration::from_secs(options.number("commit_checkpoint_interval", 1, 60)?).min(DAY);
         let policy = MaintenancePolicy {
             compacts: options.flag("enable_compaction", true)?,
             expires: options.flag("enable_snapshot_expiration", true)?,
-            max_snapshot_age_ms: options.parse("snapshot_expiration_max_age_millis", "milliseconds")?,
-            min_snapshots: options.parse("snapshot_expiration_retain_last", "a number of snapshots")?,
+            max_snapshot_age_ms: options
+                .parse("snapshot_expiration_max_age_millis", "milliseconds")?,
+            min_snapshots: options
+                .parse("snapshot_expiration_retain_last", "a number of snapshots")?,
             min_orphan_age: options.duration("orphan_file_min_age", DAY * 3)?,
         };
-        let max_age = policy.max_snapshot_age_ms.unwrap_or((commit_interval * KEPT_COMMITS).min(DAY * 5).as_millis() as u64);
-        let properties =
-            [("write.parquet.compression-codec", "zstd".to_owned()), ("write.metadata.delete-after-commit.enabled", "true".to_owned())];
-        let properties = properties.into_iter().chain(policy.expires.then(|| ("history.expire.max-snapshot-age-ms", max_age.to_string())));
-        let key = options.text("primary_key").filter(|_| spec.format == "upsert").unwrap_or_default();
+        let max_age = policy
+            .max_snapshot_age_ms
+            .unwrap_or((commit_interval * KEPT_COMMITS).min(DAY * 5).as_millis() as u64);
+        let properties = [
+            ("write.parquet.compression-codec", "zstd".to_owned()),
+            ("write.metadata.delete-after-commit.enabled", "true".to_owned()),
+        ];
+        let properties = properties.into_iter().chain(
+            policy.expires.then(|| ("history.expire.max-snapshot-age-ms", max_age.to_string())),
+        );
+        let key =
+            options.text("primary_key").filter(|_| spec.format == "upsert").unwrap_or_default();
         let declared = TableDeclaration {
             columns: spec.columns.clone(),
-            key: (0..spec.columns.len()).filter(|at| key.split(',').any(|name| name.trim() == spec.columns[*at].name)).collect(),
+            key: (0..spec.columns.len())
+                .filter(|at| key.split(',').any(|name| name.trim() == spec.columns[*at].name))
+                .collect(),
             partition_by: options.text("partition_by").map(str::to_owned),
             format_version: options.choice("format_version", &[("2", 2), ("3", 3)])?,
             location: matches!(settings.catalog, CatalogLocation::Rest(_))
@@ -59,7 +78,9 @@ impl IcebergSinkSpec {
                 .flatten()
                 .map(str::to_owned),
             properties: properties.map(|(name, value)| (name.to_owned(), value)).collect(),
-            overwrites: options.choice("mode", &[("keep", false), ("overwrite", true)])?.unwrap_or(false),
+            overwrites: options
+                .choice("mode", &[("keep", false), ("overwrite", true)])?
+                .unwrap_or(false),
             repeated_columns: options.number(REPEATED_COLUMNS, 0, 0)? as usize,
             first_sink: options.text(FIRST_SINK).map(str::to_owned),
             may_evolve: options.flag(AUTO_SCHEMA_CHANGE, creates)?,
@@ -74,12 +95,18 @@ pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
 }
 
 fn if_missing(hint: &str) -> impl Fn(Error) -> Error {
-    move |error| if error.sqlstate() == SqlState::UNDEFINED_TABLE { error.with_hint(hint) } else { error }
+    move |error| {
+        if error.sqlstate() == SqlState::UNDEFINED_TABLE { error.with_hint(hint) } else { error }
+    }
 }
 
 /// Creates the table if it may. Returns warnings.
-pub(crate) async fn check_connection(spec: ConnectorSpec, access: AccessPolicy) -> Result<Vec<String>> {
-    let IcebergSinkSpec { settings, declared, creates, .. } = IcebergSinkSpec::parse(&spec, Some(&access))?;
+pub(crate) async fn check_connection(
+    spec: ConnectorSpec,
+    access: AccessPolicy,
+) -> Result<Vec<String>> {
+    let IcebergSinkSpec { settings, declared, creates, .. } =
+        IcebergSinkSpec::parse(&spec, Some(&access))?;
     let table = IcebergTable::open(settings, creates.then_some(&declared))
         .await
         .map_err(if_missing("create_table_if_not_exists = 'true' creates it."))?;
@@ -99,11 +126,17 @@ impl IcebergWriter {
             IcebergSinkSpec::parse(&opening.spec, Some(&opening.access))?;
         declared.key = if opening.mode == SinkMode::Upserts { opening.key } else { Vec::new() };
         declared.first_sink.get_or_insert_with(|| opening.relation.to_string());
-        let table = IcebergTable::open(settings, None)
-            .await
-            .map_err(if_missing("It was dropped or renamed. Bring it back, or create the sink again."))?;
-        let committer =
-            TableCommitter::new(table, declared, opening.name, policy, opening.resources.writers, opening.resources.spill_folder);
+        let table = IcebergTable::open(settings, None).await.map_err(if_missing(
+            "It was dropped or renamed. Bring it back, or create the sink again.",
+        ))?;
+        let committer = TableCommitter::new(
+            table,
+            declared,
+            opening.name,
+            policy,
+            opening.resources.writers,
+            opening.resources.spill_folder,
+        );
         Ok(IcebergWriter { committer, timelines: opening.timelines, commit_interval })
     }
 
@@ -116,12 +149,20 @@ impl IcebergWriter {
 #[async_trait]
 impl SinkWriter for IcebergWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
-        let (position, timeline) = self.committer.recover().await?.map_or((0, 0), |progress| (progress.position, progress.timeline));
+        let (position, timeline) = self
+            .committer
+            .recover()
+            .await?
+            .map_or((0, 0), |progress| (progress.position, progress.timeline));
         if position < first {
-            return Err(TableCommitter::diverged("replaced or restored, and lacks changes that the sink has delivered"));
+            return Err(TableCommitter::diverged(
+                "replaced or restored, and lacks changes that the sink has delivered",
+            ));
         }
         if timeline != self.timeline(position) {
-            return Err(TableCommitter::diverged("written after the backup that this server has restored"));
+            return Err(TableCommitter::diverged(
+                "written after the backup that this server has restored",
+            ));
         }
         Ok(Some(position))
     }
@@ -138,7 +179,11 @@ impl SinkWriter for IcebergWriter {
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         let rejected = self.committer.write(changes.kinds.values(), &changes.rows).await?;
-        Ok(if rejected.is_empty() { SinkWriteOutcome::All } else { SinkWriteOutcome::RejectedRows(rejected) })
+        Ok(if rejected.is_empty() {
+            SinkWriteOutcome::All
+        } else {
+            SinkWriteOutcome::RejectedRows(rejected)
+        })
     }
 
     async fn commit(&mut self, end: i64, epoch: Epoch) -> Result<()> {

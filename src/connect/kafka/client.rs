@@ -46,16 +46,21 @@ impl ClientContext for KafkaClientContext {
     }
 
     fn stats(&self, statistics: Statistics) {
-        let partitions = statistics.topics.values().flat_map(|t| t.partitions.values().map(|p| (&t.topic, p)));
-        let ends =
-            partitions.filter(|(_, p)| p.partition >= 0 && p.ls_offset >= 0).map(|(topic, p)| ((topic.clone(), p.partition), p.ls_offset));
+        let partitions =
+            statistics.topics.values().flat_map(|t| t.partitions.values().map(|p| (&t.topic, p)));
+        let ends = partitions
+            .filter(|(_, p)| p.partition >= 0 && p.ls_offset >= 0)
+            .map(|(topic, p)| ((topic.clone(), p.partition), p.ls_offset));
         self.0.lock().ends.extend(ends);
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
         let mut last = self.0.lock();
         last.count += 1;
-        let rejected = last.issuer.as_ref().filter(|_| error.rdkafka_error_code() == Some(RDKafkaErrorCode::Authentication));
+        let rejected = last
+            .issuer
+            .as_ref()
+            .filter(|_| error.rdkafka_error_code() == Some(RDKafkaErrorCode::Authentication));
         let reason = with_renewal_error(reason, rejected.and_then(TokenIssuer::invalidate_token));
         if last.logged.is_none_or(|at| at.elapsed() > LOG_EVERY) {
             last.logged = Some(clock::now());
@@ -86,7 +91,12 @@ impl KafkaClientContext {
 
     /// The known end offsets.
     pub(crate) fn ends(&self, topics: &TopicSelection) -> Offsets {
-        self.0.lock().ends.iter().map(|((topic, partition), end)| (topics.split(topic, *partition), end.to_string())).collect()
+        self.0
+            .lock()
+            .ends
+            .iter()
+            .map(|((topic, partition), end)| (topics.split(topic, *partition), end.to_string()))
+            .collect()
     }
 
     pub(super) fn has_undelivered(&self) -> bool {
@@ -101,7 +111,8 @@ impl KafkaClientContext {
     /// An error of the client, with the reason that it gave.
     pub(crate) fn unavailable(&self, what: &str, error: &KafkaError) -> Error {
         let cause = self.0.lock().token_error.clone().unwrap_or_else(|| error.to_string());
-        let error = Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("{what}: {cause}"));
+        let error =
+            Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("{what}: {cause}"));
         match self.last().filter(|reason| *reason != cause) {
             Some(reason) => error.with_detail(reason),
             None => error,
@@ -118,7 +129,9 @@ impl ProducerContext for KafkaClientContext {
         if let Err((error, _)) = result {
             let first = &mut self.0.lock().undelivered;
             // A failure in a transaction purges the other messages, whose reports can come before its own.
-            if first.as_ref().is_none_or(|first| first.rdkafka_error_code() == Some(RDKafkaErrorCode::PurgeQueue)) {
+            if first.as_ref().is_none_or(|first| {
+                first.rdkafka_error_code() == Some(RDKafkaErrorCode::PurgeQueue)
+            }) {
                 *first = Some(error.clone());
             }
         }
@@ -129,33 +142,50 @@ impl ProducerContext for KafkaClientContext {
 pub(crate) type Consumer = StreamConsumer<KafkaClientContext>;
 
 /// Returns the client's error once it has lasted for the given time. The client reports errors only while it is polled.
-pub(crate) async fn wait_for_persistent_error(consumer: &Consumer, grace_period: Duration) -> Error {
+pub(crate) async fn wait_for_persistent_error(
+    consumer: &Consumer,
+    grace_period: Duration,
+) -> Error {
     let deadline = clock::now() + grace_period;
     loop {
         let _ = clock::timeout(Duration::from_millis(100), consumer.recv()).await;
         let reason = rdkafka::consumer::Consumer::context(consumer).last();
         if let Some(reason) = reason.filter(|_| clock::now() >= deadline) {
-            return Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("Kafka cannot be reached: {reason}"));
+            return Error::new(
+                ErrorKind::Unavailable,
+                SqlState("08001"),
+                format!("Kafka cannot be reached: {reason}"),
+            );
         }
     }
 }
 
 /// Builds and validates a client configuration. The connection's settings override `ours`.
-pub(crate) fn settings(connection: &KafkaConnection, ours: &[(&str, &str)]) -> Result<ClientConfig> {
+pub(crate) fn settings(
+    connection: &KafkaConnection,
+    ours: &[(&str, &str)],
+) -> Result<ClientConfig> {
     // Without this, OpenSSL frees its state at exit, and a client thread that is still running crashes the process.
     openssl_sys::init();
-    let first_backoff: u64 = connection.settings.get("reconnect.backoff.ms").and_then(|ms| ms.parse().ok()).unwrap_or(0);
+    let first_backoff: u64 =
+        connection.settings.get("reconnect.backoff.ms").and_then(|ms| ms.parse().ok()).unwrap_or(0);
     let mut config = ClientConfig::new();
     config
         .set("socket.connection.setup.timeout.ms", "5000")
         .set("reconnect.backoff.max.ms", first_backoff.max(1000).to_string())
         .set("allow.auto.create.topics", "false");
-    for (name, value) in ours.iter().copied().chain(connection.settings.iter().map(|(n, v)| (n.as_str(), v.as_str()))) {
+    for (name, value) in ours
+        .iter()
+        .copied()
+        .chain(connection.settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))
+    {
         config.set(name, value);
     }
     config.create_native_config().map_err(|e| {
         let message = match &e {
-            KafkaError::ClientConfig(_, why, name, _) => format!("invalid value for option \"properties.{name}\": {why}"),
+            KafkaError::ClientConfig(_, why, name, _) => {
+                format!("invalid value for option \"properties.{name}\": {why}")
+            }
             other => format!("invalid Kafka client settings: {other}"),
         };
         Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
@@ -183,7 +213,9 @@ pub(super) fn create<C: KafkaHandle + FromClientConfigAndContext<KafkaClientCont
 ) -> Result<Arc<C>> {
     let status = ClientStatus { issuer: connection.issuer.clone(), ..ClientStatus::default() };
     let created = config.create_with_context(KafkaClientContext(Arc::new(status.into())));
-    let client = Arc::new(created.map_err(|error| crate::options::refused(format!("could not create a Kafka client: {error}")))?);
+    let client = Arc::new(created.map_err(|error| {
+        crate::options::refused(format!("could not create a Kafka client: {error}"))
+    })?);
     if let Some(issuer) = connection.issuer.clone() {
         issuer.supply(Arc::<C>::downgrade(&client));
     }
@@ -191,9 +223,15 @@ pub(super) fn create<C: KafkaHandle + FromClientConfigAndContext<KafkaClientCont
 }
 
 /// Without a `group`, the default only names the client in the brokers' logs, and nothing is committed to it.
-pub(super) fn consumer_settings(connection: &KafkaConnection, group: Option<&str>) -> Result<ClientConfig> {
+pub(super) fn consumer_settings(
+    connection: &KafkaConnection,
+    group: Option<&str>,
+) -> Result<ClientConfig> {
     let mut config = settings(connection, &CONSUMER)?;
-    config.set("group.id", group.map_or_else(|| format!("{}eddyline", connection.group_prefix), str::to_owned));
+    config.set(
+        "group.id",
+        group.map_or_else(|| format!("{}eddyline", connection.group_prefix), str::to_owned),
+    );
     Ok(config)
 }
 

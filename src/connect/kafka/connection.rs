@@ -19,7 +19,16 @@ const ALIASES: [(&str, &str); 5] = [
 ];
 
 /// The endings of integer settings. librdkafka would read '64MB' as 64, and '010' as 8.
-const INTEGER_SUFFIXES: [&str; 8] = [".ms", "bytes", ".messages", ".size", ".ttl", ".per.connection", "retries", "compression.level"];
+const INTEGER_SUFFIXES: [&str; 8] = [
+    ".ms",
+    "bytes",
+    ".messages",
+    ".size",
+    ".ttl",
+    ".per.connection",
+    "retries",
+    "compression.level",
+];
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct KafkaConnection {
@@ -35,38 +44,63 @@ pub(crate) struct KafkaConnection {
 impl KafkaConnection {
     /// A connection may serve sources and sinks, so the settings of the other kind are accepted too.
     pub(super) fn parse(options: &mut OptionReader<'_>, is_sink: bool) -> Result<Self> {
-        let servers = options.required("properties.bootstrap.server", "addresses such as 'host:9092,other:9092'")?;
+        let servers = options
+            .required("properties.bootstrap.server", "addresses such as 'host:9092,other:9092'")?;
         let mut settings = BTreeMap::from([("bootstrap.servers".to_owned(), servers.to_owned())]);
-        for (list, applies) in [(KAFKA_CLIENT, true), (KAFKA_CONSUMER, !is_sink), (KAFKA_PRODUCER, is_sink)] {
-            for (option, value) in list.iter().filter_map(|option| Some((option.name, options.text(option.name).filter(|_| applies)?))) {
+        for (list, applies) in
+            [(KAFKA_CLIENT, true), (KAFKA_CONSUMER, !is_sink), (KAFKA_PRODUCER, is_sink)]
+        {
+            for (option, value) in list.iter().filter_map(|option| {
+                Some((option.name, options.text(option.name).filter(|_| applies)?))
+            }) {
                 let name = option.trim_start_matches("properties.");
-                let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, usual)| usual);
+                let name = ALIASES
+                    .iter()
+                    .find(|(alias, _)| *alias == name)
+                    .map_or(name, |(_, usual)| usual);
                 let value = match name {
-                    "acks" if !matches!(value, "all" | "-1" | "1") => return Err(invalid(option, value, "'all' or 1")),
-                    _ if name.ends_with(".pem") => crate::tls::pem_text(value).ok_or_else(|| invalid(option, "...", "PEM text"))?,
+                    "acks" if !matches!(value, "all" | "-1" | "1") => {
+                        return Err(invalid(option, value, "'all' or 1"));
+                    }
+                    _ if name.ends_with(".pem") => crate::tls::pem_text(value)
+                        .ok_or_else(|| invalid(option, "...", "PEM text"))?,
                     "linger.ms" => {
-                        let millis = value.trim().parse::<f64>().ok().filter(|millis| millis.is_finite());
-                        millis.ok_or_else(|| invalid(option, value, "a number without a unit"))?.to_string()
+                        let millis =
+                            value.trim().parse::<f64>().ok().filter(|millis| millis.is_finite());
+                        millis
+                            .ok_or_else(|| invalid(option, value, "a number without a unit"))?
+                            .to_string()
                     }
-                    _ if INTEGER_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) => {
-                        value.trim().parse::<i32>().map_err(|_| invalid(option, value, "a 32-bit integer without a unit"))?.to_string()
-                    }
+                    _ if INTEGER_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) => value
+                        .trim()
+                        .parse::<i32>()
+                        .map_err(|_| invalid(option, value, "a 32-bit integer without a unit"))?
+                        .to_string(),
                     _ => value.to_owned(),
                 };
                 if settings.insert(name.to_owned(), value).is_some() {
-                    return Err(refused(format!("setting \"{name}\" is given under both of its names")));
+                    return Err(refused(format!(
+                        "setting \"{name}\" is given under both of its names"
+                    )));
                 }
             }
         }
-        if settings.get("enable.idempotence").is_some_and(|value| eddyline_types::value_parse::parse_bool(value).is_ok_and(|on| !on)) {
+        if settings
+            .get("enable.idempotence")
+            .is_some_and(|value| eddyline_types::value_parse::parse_bool(value).is_ok_and(|on| !on))
+        {
             // A retry would otherwise overtake later messages of its key.
             settings.entry("max.in.flight.requests.per.connection".into()).or_insert("1".into());
         }
-        let mut prefix = |name: &str| options.text(name).map(|prefix| format!("{prefix}-")).unwrap_or_default();
+        let mut prefix =
+            |name: &str| options.text(name).map(|prefix| format!("{prefix}-")).unwrap_or_default();
         Ok(KafkaConnection {
             group_prefix: prefix("group.id.prefix"),
             transaction_prefix: prefix("transactional.id.prefix"),
-            call_timeout: options.text(CALL_TIMEOUT).map(|_| options.timeout(CALL_TIMEOUT, 1)).transpose()?,
+            call_timeout: options
+                .text(CALL_TIMEOUT)
+                .map(|_| options.timeout(CALL_TIMEOUT, 1))
+                .transpose()?,
             issuer: TokenIssuer::parse(options, &mut settings)?,
             settings,
         })

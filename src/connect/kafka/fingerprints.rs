@@ -19,7 +19,10 @@ pub(super) struct MessageFingerprint {
 
 impl MessageFingerprint {
     pub(super) fn of(message: &impl Message) -> Self {
-        let hash = xxh3_64_with_seed(message.payload().unwrap_or_default(), message.timestamp().to_millis().unwrap_or(0) as u64);
+        let hash = xxh3_64_with_seed(
+            message.payload().unwrap_or_default(),
+            message.timestamp().to_millis().unwrap_or(0) as u64,
+        );
         MessageFingerprint { offset: message.offset() as u32, hash: hash as u32 }
     }
 
@@ -43,7 +46,10 @@ pub(super) struct LogFingerprint {
 }
 
 fn name(split: &str, note: i64) -> String {
-    split.parse::<i64>().map_or_else(|_| format!("-{note} {split}"), |partition| (-1 - partition * NOTES - note).to_string())
+    split.parse::<i64>().map_or_else(
+        |_| format!("-{note} {split}"),
+        |partition| (-1 - partition * NOTES - note).to_string(),
+    )
 }
 
 /// The note written by a shard without partitions, so that it recognizes later partitions as new.
@@ -62,14 +68,20 @@ pub(super) fn is_own(split: &str, index: u32, count: u32) -> bool {
 impl LogFingerprint {
     pub(super) fn read(offsets: &Offsets, split: &str) -> Self {
         let number = |note: i64| offsets.get(&name(split, note))?.parse::<i64>().ok();
-        let mark = |note: i64| number(note).filter(|n| *n != 0).map(|n| MessageFingerprint { offset: (n >> 32) as u32, hash: n as u32 });
+        let mark = |note: i64| {
+            number(note)
+                .filter(|n| *n != 0)
+                .map(|n| MessageFingerprint { offset: (n >> 32) as u32, hash: n as u32 })
+        };
         LogFingerprint { first: mark(0), last: mark(1).zip(number(2)) }
     }
 
     pub(super) fn write(self, split: &str, offsets: &mut Offsets) {
         let (last, millis) = self.last.map_or((0, 0), |(mark, millis)| (mark.number(), millis));
         let numbers = [self.first.map_or(0, MessageFingerprint::number), last, millis];
-        offsets.extend((0..).zip(numbers).map(|(note, number)| (name(split, note), number.to_string())));
+        offsets.extend(
+            (0..).zip(numbers).map(|(note, number)| (name(split, note), number.to_string())),
+        );
     }
 }
 
@@ -80,10 +92,18 @@ mod tests {
     #[test]
     fn marks_stay_with_their_partition() {
         let mark = MessageFingerprint { offset: u32::MAX, hash: 7 };
-        let (fingerprints, mut offsets) = (LogFingerprint { first: None, last: Some((mark, 9)) }, Offsets::new());
+        let (fingerprints, mut offsets) =
+            (LogFingerprint { first: None, last: Some((mark, 9)) }, Offsets::new());
         fingerprints.write("5", &mut offsets);
-        assert_eq!((LogFingerprint::read(&offsets, "5"), LogFingerprint::read(&offsets, "4")), (fingerprints, LogFingerprint::default()));
-        assert!(offsets.keys().all(|note| crate::is_note(note) && is_own(note, 2, 3) && note.parse::<i32>().is_ok()));
+        assert_eq!(
+            (LogFingerprint::read(&offsets, "5"), LogFingerprint::read(&offsets, "4")),
+            (fingerprints, LogFingerprint::default())
+        );
+        assert!(
+            offsets.keys().all(|note| crate::is_note(note)
+                && is_own(note, 2, 3)
+                && note.parse::<i32>().is_ok())
+        );
         assert_eq!(mark.offset((3 << 32) + 5), (3 << 32) - 1);
     }
 }

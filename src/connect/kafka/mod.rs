@@ -35,17 +35,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A reader that shares its work with others of the same source.
-pub(crate) fn shared(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn crate::SourceReader>> {
+pub(crate) fn shared(
+    spec: &ConnectorSpec,
+    start: ReaderStart,
+) -> Result<Box<dyn crate::SourceReader>> {
     if start.is_private {
         return Ok(Box::new(KafkaReader::new(spec, &start, false)?));
     }
     let (source, index, count) = (spec.clone(), start.index, start.count);
     // Offsets of other shards show that the source has already started.
     let has_begun = !start.offsets.is_empty();
-    let own = start.offsets.clone().into_iter().filter(|(split, _)| fingerprints::is_own(split, index, count)).collect();
+    let own = start
+        .offsets
+        .clone()
+        .into_iter()
+        .filter(|(split, _)| fingerprints::is_own(split, index, count))
+        .collect();
     let open = move |offsets: &Offsets| {
         let start = ReaderStart { offsets: offsets.clone(), ..start.clone() };
-        Ok(Box::new(KafkaReader::new(&source, &start, has_begun || !offsets.is_empty())?) as Box<dyn BoundedReader>)
+        Ok(Box::new(KafkaReader::new(&source, &start, has_begun || !offsets.is_empty())?)
+            as Box<dyn BoundedReader>)
     };
     Ok(Box::new(SharedReader::new(spec, index, count, own, Arc::new(open))?))
 }
@@ -81,7 +90,9 @@ impl KafkaSpec {
         let group = options.text("properties.group.id").map(str::to_owned);
         let start = start(&mut options)?;
         if matches!(start, StartupMode::Offsets(_)) && !matches!(topics, TopicSelection::One(_)) {
-            return Err(crate::options::refused("option \"scan.startup.offsets\" needs a source with one topic"));
+            return Err(crate::options::refused(
+                "option \"scan.startup.offsets\" needs a source with one topic",
+            ));
         }
         let columns = MessageColumns::parse(spec, &mut options, &["subject"])?;
         options.finish("connector \"kafka\"")?;
@@ -94,7 +105,8 @@ impl KafkaSpec {
 
 /// `scan.startup.mode` and what belongs to it.
 fn start(options: &mut OptionReader<'_>) -> Result<StartupMode> {
-    let time = options.parse::<i64>("scan.startup.timestamp.millis", "milliseconds since 1970-01-01")?;
+    let time =
+        options.parse::<i64>("scan.startup.timestamp.millis", "milliseconds since 1970-01-01")?;
     let offsets = options.text("scan.startup.offsets");
     match (options.text("scan.startup.mode"), time, offsets) {
         (None | Some("earliest"), None, None) => Ok(StartupMode::Earliest),
@@ -106,9 +118,13 @@ fn start(options: &mut OptionReader<'_>) -> Result<StartupMode> {
                 Some((partition.trim().parse().ok()?, offset.trim().parse().ok()?))
             };
             let offsets: Option<BTreeMap<i32, i64>> = text.split(',').map(pair).collect();
-            offsets
-                .map(StartupMode::Offsets)
-                .ok_or_else(|| invalid("scan.startup.offsets", text, "partitions with their offsets, such as '0:1500,1:1498'"))
+            offsets.map(StartupMode::Offsets).ok_or_else(|| {
+                invalid(
+                    "scan.startup.offsets",
+                    text,
+                    "partitions with their offsets, such as '0:1500,1:1498'",
+                )
+            })
         }
         (other, ..) => Err(invalid(
             "scan.startup.mode",
@@ -126,7 +142,9 @@ pub(crate) async fn count_topics(source: ConnectorSpec) -> Result<usize> {
     let consumer = client::consumer(&spec.connection, None)?;
     let asking = consumer.clone();
     let grace_period = spec.connection.timeout(CONNECT_TIMEOUT);
-    let asked = spawn::blocking(move || Ok(spec.topics.partitions(&asking, spec.connection.timeout(partitions::TIMEOUT))?.len()));
+    let asked = spawn::blocking(move || {
+        Ok(spec.topics.partitions(&asking, spec.connection.timeout(partitions::TIMEOUT))?.len())
+    });
     tokio::select! {
         answer = asked => answer.map_err(|e| Error::internal(format!("a question to Kafka ended: {e}")))?,
         error = client::wait_for_persistent_error(&consumer, grace_period) => Err(error),

@@ -34,12 +34,15 @@ pub(crate) struct StartOffset {
 
 /// The partitions of a topic.
 pub(crate) fn list(consumer: &Consumer, topic: &str, timeout: Duration) -> Result<Vec<i32>> {
-    let answer =
-        consumer.fetch_metadata(Some(topic), timeout).map_err(|e| consumer.context().unavailable("Kafka cannot be reached", &e))?;
+    let answer = consumer
+        .fetch_metadata(Some(topic), timeout)
+        .map_err(|e| consumer.context().unavailable("Kafka cannot be reached", &e))?;
     let found = answer.topics().iter().find(|t| t.name() == topic);
     let partitions: Vec<i32> = found.iter().flat_map(|t| t.partitions()).map(|p| p.id()).collect();
     if partitions.is_empty() {
-        let why = found.and_then(|t| t.error()).map(|e| rdkafka::types::RDKafkaErrorCode::from(e).to_string());
+        let why = found
+            .and_then(|t| t.error())
+            .map(|e| rdkafka::types::RDKafkaErrorCode::from(e).to_string());
         let error = Error::user(SqlState("42704"), format!("topic \"{topic}\" cannot be read"));
         return Err(error.with_detail(why.unwrap_or_else(|| "It does not exist.".into())));
     }
@@ -95,27 +98,52 @@ pub(super) fn start_offsets(
 ) -> Result<Vec<StartOffset>> {
     let timeout = spec.connection.timeout(TIMEOUT);
     let failed = |e| consumer.context().unavailable("could not fetch offsets from Kafka", &e);
-    let ends = wanted.iter().map(|(partition, _)| Ok((*partition, consumer.fetch_watermarks(topic, *partition, timeout).map_err(failed)?)));
+    let ends = wanted.iter().map(|(partition, _)| {
+        Ok((*partition, consumer.fetch_watermarks(topic, *partition, timeout).map_err(failed)?))
+    });
     let ends: BTreeMap<i32, (i64, i64)> = ends.collect::<Result<_>>()?;
     let saved = || wanted.iter().filter_map(|(partition, saved)| Some((*partition, (*saved)?)));
-    let last = compare(spec, topic, &ends, saved().filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.last?.0))))?;
-    let is_suspect = |(partition, at): &(i32, SavedOffset)| at.offset > ends[partition].1 || last.get(partition) == Some(&false);
+    let last = compare(
+        spec,
+        topic,
+        &ends,
+        saved().filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.last?.0))),
+    )?;
+    let is_suspect = |(partition, at): &(i32, SavedOffset)| {
+        at.offset > ends[partition].1 || last.get(partition) == Some(&false)
+    };
     let first = compare(
         spec,
         topic,
         &ends,
-        saved().filter(is_suspect).filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.first?))),
+        saved()
+            .filter(is_suspect)
+            .filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.first?))),
     )?;
     let from_time = |partition: i32, millis: i64| {
         let mut asked = TopicPartitionList::new();
         asked.add_partition_offset(topic, partition, Offset::Offset(millis)).map_err(failed)?;
-        let found = consumer.offsets_for_times(asked, timeout).map_err(failed)?.find_partition(topic, partition).map(|p| p.offset());
-        Ok::<_, Error>(if let Some(Offset::Offset(offset)) = found { offset } else { ends[&partition].1 })
+        let found = consumer
+            .offsets_for_times(asked, timeout)
+            .map_err(failed)?
+            .find_partition(topic, partition)
+            .map(|p| p.offset());
+        Ok::<_, Error>(if let Some(Offset::Offset(offset)) = found {
+            offset
+        } else {
+            ends[&partition].1
+        })
     };
     let mut start_offsets = Vec::new();
     for (partition, saved) in wanted.iter().copied() {
         let (low, high) = ends[&partition];
-        let place = |offset, gap| StartOffset { partition, offset, end: high, gap, fingerprints: LogFingerprint::default() };
+        let place = |offset, gap| StartOffset {
+            partition,
+            offset,
+            end: high,
+            gap,
+            fingerprints: LogFingerprint::default(),
+        };
         start_offsets.push(match (saved, start) {
             (Some(SavedOffset { offset, fingerprints }), _) => {
                 match verdict(
@@ -152,7 +180,14 @@ pub(super) fn start_offsets(
     }
     // Until a message is read, the one before the start identifies the log. It is no reason to start later.
     let unmarked = start_offsets.iter().zip(wanted).filter(|(_, (_, saved))| saved.is_none());
-    let skipped = fetch(spec, topic, &ends, unmarked.map(|(start, _)| (start.partition, start.offset - 1)), timeout).unwrap_or_default();
+    let skipped = fetch(
+        spec,
+        topic,
+        &ends,
+        unmarked.map(|(start, _)| (start.partition, start.offset - 1)),
+        timeout,
+    )
+    .unwrap_or_default();
     for start in &mut start_offsets {
         if let Some(last) = skipped.get(&start.partition) {
             start.fingerprints = LogFingerprint { first: Some(last.0), last: Some(*last) };
@@ -168,9 +203,20 @@ fn compare(
     ends: &BTreeMap<i32, (i64, i64)>,
     fingerprints: impl Iterator<Item = (i32, i64, MessageFingerprint)>,
 ) -> Result<BTreeMap<i32, bool>> {
-    let known = BTreeMap::from_iter(fingerprints.map(|(partition, position, mark)| (partition, (mark.offset(position), mark))));
-    let found = fetch(spec, topic, ends, known.iter().map(|(partition, (offset, _))| (*partition, *offset)), FETCH_TIMEOUT)?;
-    Ok(found.into_iter().map(|(partition, (mark, _))| (partition, mark == known[&partition].1)).collect())
+    let known = BTreeMap::from_iter(
+        fingerprints.map(|(partition, position, mark)| (partition, (mark.offset(position), mark))),
+    );
+    let found = fetch(
+        spec,
+        topic,
+        ends,
+        known.iter().map(|(partition, (offset, _))| (*partition, *offset)),
+        FETCH_TIMEOUT,
+    )?;
+    Ok(found
+        .into_iter()
+        .map(|(partition, (mark, _))| (partition, mark == known[&partition].1))
+        .collect())
 }
 
 /// The fingerprint and time of the message at each partition's offset, if there is one.
@@ -181,7 +227,9 @@ fn fetch(
     offsets: impl Iterator<Item = (i32, i64)>,
     timeout: Duration,
 ) -> Result<BTreeMap<i32, (MessageFingerprint, i64)>> {
-    let mut open = BTreeMap::from_iter(offsets.filter(|(partition, at)| (ends[partition].0..ends[partition].1).contains(at)));
+    let mut open = BTreeMap::from_iter(
+        offsets.filter(|(partition, at)| (ends[partition].0..ends[partition].1).contains(at)),
+    );
     let mut found = BTreeMap::new();
     if open.is_empty() {
         return Ok(found);
@@ -192,24 +240,40 @@ fn fetch(
         .set("fetch.wait.max.ms", "10")
         .set("queued.min.messages", "1")
         .set("fetch.queue.backoff.ms", "10");
-    let probe = create::<BaseConsumer<KafkaClientContext>>(&spec.connection, config.set("max.partition.fetch.bytes", "65536"))?;
-    let failed = |e| probe.context().unavailable("could not fetch a previously read message from Kafka", &e);
+    let probe = create::<BaseConsumer<KafkaClientContext>>(
+        &spec.connection,
+        config.set("max.partition.fetch.bytes", "65536"),
+    )?;
+    let failed =
+        |e| probe.context().unavailable("could not fetch a previously read message from Kafka", &e);
     let mut list = TopicPartitionList::new();
     for (partition, offset) in &open {
         list.add_partition_offset(topic, *partition, Offset::Offset(*offset)).map_err(failed)?;
     }
     probe.assign(&list).map_err(failed)?;
     while !open.is_empty() {
-        let (partition, seen) = match probe.poll(timeout).ok_or(KafkaError::NoMessageReceived).map_err(failed)? {
-            Ok(message) => (
-                message.partition(),
-                Some((message.offset(), (MessageFingerprint::of(&message), message.timestamp().to_millis().unwrap_or(0)))),
-            ),
-            Err(KafkaError::PartitionEOF(partition)) => (partition, None),
-            // Reading needs no access to the consumer group.
-            Err(error) if error.rdkafka_error_code() == Some(rdkafka::types::RDKafkaErrorCode::GroupAuthorizationFailed) => continue,
-            Err(error) => return Err(failed(error)),
-        };
+        let (partition, seen) =
+            match probe.poll(timeout).ok_or(KafkaError::NoMessageReceived).map_err(failed)? {
+                Ok(message) => (
+                    message.partition(),
+                    Some((
+                        message.offset(),
+                        (
+                            MessageFingerprint::of(&message),
+                            message.timestamp().to_millis().unwrap_or(0),
+                        ),
+                    )),
+                ),
+                Err(KafkaError::PartitionEOF(partition)) => (partition, None),
+                // Reading needs no access to the consumer group.
+                Err(error)
+                    if error.rdkafka_error_code()
+                        == Some(rdkafka::types::RDKafkaErrorCode::GroupAuthorizationFailed) =>
+                {
+                    continue;
+                }
+                Err(error) => return Err(failed(error)),
+            };
         if let Some(offset) = open.remove(&partition) {
             found.extend(seen.filter(|(at, _)| *at == offset).map(|(_, seen)| (partition, seen)));
             let mut done = TopicPartitionList::new();
@@ -234,18 +298,45 @@ mod tests {
     fn a_fingerprint_is_checked_on_a_broker_with_slow_fetches() {
         let cluster = MockCluster::new(1).expect("a mock broker");
         cluster.create_topic("t", 1, 1).expect("a topic");
-        let options = [("topic".into(), "t".into()), ("properties.bootstrap.server".into(), cluster.bootstrap_servers())];
-        let source = ConnectorSpec { options: options.into(), format: "plain".into(), encode: "json".into(), ..Default::default() };
+        let options = [
+            ("topic".into(), "t".into()),
+            ("properties.bootstrap.server".into(), cluster.bootstrap_servers()),
+        ];
+        let source = ConnectorSpec {
+            options: options.into(),
+            format: "plain".into(),
+            encode: "json".into(),
+            ..Default::default()
+        };
         let spec = KafkaSpec::parse(&source).expect("valid options");
-        let producer: BaseProducer = settings(&spec.connection, &[]).expect("valid settings").create().expect("a producer");
-        producer.send(BaseRecord::<(), _>::to("t").payload("{}").timestamp(1)).expect("room in the queue");
+        let producer: BaseProducer =
+            settings(&spec.connection, &[]).expect("valid settings").create().expect("a producer");
+        producer
+            .send(BaseRecord::<(), _>::to("t").payload("{}").timestamp(1))
+            .expect("room in the queue");
         producer.flush(TIMEOUT).expect("the message is delivered");
-        let message = OwnedMessage::new(Some("{}".into()), None, "t".into(), Timestamp::CreateTime(1), 0, 0, None);
+        let message = OwnedMessage::new(
+            Some("{}".into()),
+            None,
+            "t".into(),
+            Timestamp::CreateTime(1),
+            0,
+            0,
+            None,
+        );
 
         // The client backs off for 500 ms after each error.
-        cluster.request_errors(RDKafkaApiKey::Fetch, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_REPLICA_NOT_AVAILABLE; 20]);
+        cluster.request_errors(
+            RDKafkaApiKey::Fetch,
+            &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_REPLICA_NOT_AVAILABLE; 20],
+        );
         let start = eddyline_env::clock::now();
-        let found = compare(&spec, "t", &[(0, (0, 1))].into(), [(0, 1, MessageFingerprint::of(&message))].into_iter());
+        let found = compare(
+            &spec,
+            "t",
+            &[(0, (0, 1))].into(),
+            [(0, 1, MessageFingerprint::of(&message))].into_iter(),
+        );
         assert_eq!(found.expect("the fetch succeeds"), [(0, true)].into());
         assert!(start.elapsed() > TIMEOUT, "the fetch was not delayed");
     }
@@ -263,7 +354,11 @@ mod tests {
             (0, 40, Some(true), Some(false), LogContinuity::Truncated),
             (5, 10, None, None, LogContinuity::Truncated),
         ] {
-            assert_eq!(verdict(20, PartitionProbe { low, high, first, last }), wanted, "{low} {high} {first:?} {last:?}");
+            assert_eq!(
+                verdict(20, PartitionProbe { low, high, first, last }),
+                wanted,
+                "{low} {high} {first:?} {last:?}"
+            );
         }
     }
 }

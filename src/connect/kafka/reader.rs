@@ -91,19 +91,31 @@ pub(crate) struct KafkaReader {
 
 impl KafkaReader {
     /// Resumes at the saved offsets. Connects on the first read.
-    pub(crate) fn new(source: &ConnectorSpec, start: &ReaderStart, has_begun: bool) -> Result<Self> {
+    pub(crate) fn new(
+        source: &ConnectorSpec,
+        start: &ReaderStart,
+        has_begun: bool,
+    ) -> Result<Self> {
         let spec = Arc::new(KafkaSpec::parse(source)?);
         let mut positions = BTreeMap::new();
         let mut topics = TopicNumbers::new(&spec.topics);
         for (split, offset) in start.offsets.iter().filter(|(split, _)| !is_note(split)) {
-            let bad = || Error::corruption(format!("the saved offset \"{offset}\" of partition \"{split}\" is no number"));
-            let (partition, offset) = topics.of_split(split).zip(offset.parse().ok()).ok_or_else(bad)?;
+            let bad = || {
+                Error::corruption(format!(
+                    "the saved offset \"{offset}\" of partition \"{split}\" is no number"
+                ))
+            };
+            let (partition, offset) =
+                topics.of_split(split).zip(offset.parse().ok()).ok_or_else(bad)?;
             if topics.split(&partition) != *split {
                 return Err(crate::options::refused(
                     "option \"topic\" has changed between one topic and a list, so the saved offsets do not apply",
                 ));
             }
-            positions.insert(partition, SavedOffset { offset, fingerprints: LogFingerprint::read(&start.offsets, split) });
+            positions.insert(
+                partition,
+                SavedOffset { offset, fingerprints: LogFingerprint::read(&start.offsets, split) },
+            );
         }
         Ok(KafkaReader {
             rows: MessageRows::new(source, &spec.columns, &start.defaults)?,
@@ -146,7 +158,8 @@ impl KafkaReader {
 
     /// Starts discovering unassigned partitions and their start offsets.
     fn discover(&mut self) -> Result<()> {
-        let (consumer, spec, index, count) = (self.consumer()?, self.spec.clone(), self.index, self.count);
+        let (consumer, spec, index, count) =
+            (self.consumer()?, self.spec.clone(), self.index, self.count);
         let (positions, assigned) = (self.positions.clone(), self.assigned.clone());
         let start = if self.has_begun { StartupMode::Earliest } else { spec.start.clone() };
         let mut topics = self.topics.clone();
@@ -157,16 +170,26 @@ impl KafkaReader {
             let all = spec.topics.partitions(&consumer, spec.connection.timeout(TIMEOUT))?;
             let mut found = Vec::new();
             for (topic, partitions) in &all {
-                let own = partitions.iter().filter(|partition| is_split_of(&spec.topics.split(topic, **partition), index, count));
-                let new = own.map(|partition| topics.key(|| topic, *partition)).filter(|key| !assigned.contains_key(key));
+                let own = partitions.iter().filter(|partition| {
+                    is_split_of(&spec.topics.split(topic, **partition), index, count)
+                });
+                let new = own
+                    .map(|partition| topics.key(|| topic, *partition))
+                    .filter(|key| !assigned.contains_key(key));
                 let wanted = Vec::from_iter(new.map(|key| (key.1, positions.get(&key).copied())));
-                found.extend(start_offsets(&consumer, &spec, topic, &wanted, &start)?.into_iter().map(|start| (topic.clone(), start)));
+                found.extend(
+                    start_offsets(&consumer, &spec, topic, &wanted, &start)?
+                        .into_iter()
+                        .map(|start| (topic.clone(), start)),
+                );
             }
             Ok(PartitionDiscovery { all, found })
         };
         self.is_discovering = true;
         self.discovery.start("look for partitions", || async move {
-            spawn::blocking(ask).await.unwrap_or_else(|e| Err(Error::internal(format!("a question to Kafka ended: {e}"))))
+            spawn::blocking(ask)
+                .await
+                .unwrap_or_else(|e| Err(Error::internal(format!("a question to Kafka ended: {e}"))))
         });
         Ok(())
     }
@@ -175,7 +198,8 @@ impl KafkaReader {
     fn assign_partitions(&mut self, found: Result<PartitionDiscovery>) -> Result<()> {
         self.is_discovering = false;
         self.outage = found.as_ref().err().map(Error::to_string);
-        self.discover_at = clock::now() + if found.is_ok() { DISCOVERY_INTERVAL } else { RETRY_AFTER };
+        self.discover_at =
+            clock::now() + if found.is_ok() { DISCOVERY_INTERVAL } else { RETRY_AFTER };
         let Ok(PartitionDiscovery { all, found }) = found else {
             tracing::warn!(topics = ?self.spec.topics, error = self.outage.as_ref().map(|e| crate::redact::for_log(e)), "kafka: trying again");
             // A deleted topic may be recreated with a different log.
@@ -186,7 +210,8 @@ impl KafkaReader {
         }
         self.forget_deleted_topics(&all);
         let partitions: usize = all.values().map(Vec::len).sum();
-        (self.rows.is_ordered, self.has_discovered) = (partitions == 1 && matches!(self.spec.topics, TopicSelection::One(_)), true);
+        (self.rows.is_ordered, self.has_discovered) =
+            (partitions == 1 && matches!(self.spec.topics, TopicSelection::One(_)), true);
         let failed = |e| Error::internal(format!("could not assign a Kafka partition: {e}"));
         let mut list = TopicPartitionList::new();
         for (topic, StartOffset { partition, offset, end, gap, fingerprints }) in found {
@@ -199,7 +224,13 @@ impl KafkaReader {
             list.add_partition_offset(&topic, partition, Offset::Offset(offset)).map_err(failed)?;
             if let Some(gap) = gap {
                 let error = Error::user(SqlState::IO_ERROR, gap);
-                self.rows.errors.push(error_at(&position(&topic, partition, offset), "source", &error, None, None));
+                self.rows.errors.push(error_at(
+                    &position(&topic, partition, offset),
+                    "source",
+                    &error,
+                    None,
+                    None,
+                ));
             }
             self.positions.insert(key, SavedOffset { offset, fingerprints });
             self.assigned.insert(key, -1);
@@ -208,7 +239,10 @@ impl KafkaReader {
             self.consumer()?.incremental_assign(&list).map_err(failed)?;
         }
         self.share = Some(self.assigned.len() as f64 / partitions.max(1) as f64);
-        if !std::mem::replace(&mut self.has_begun, true) && self.positions.is_empty() && self.spec.start != StartupMode::Earliest {
+        if !std::mem::replace(&mut self.has_begun, true)
+            && self.positions.is_empty()
+            && self.spec.start != StartupMode::Earliest
+        {
             self.changed.extend([fingerprints::started_note(self.index)]);
         }
         self.note_progress();
@@ -217,8 +251,11 @@ impl KafkaReader {
 
     /// A topic of a pattern that is deleted holds nothing back. Its offsets stay, since it may only be hidden by an ACL.
     fn forget_deleted_topics(&mut self, all: &BTreeMap<String, Vec<i32>>) {
-        for (key, _) in self.first_ends.extract_if(.., |key, _| !all.contains_key(self.topics.topic(key))) {
-            let error = Error::user(SqlState::IO_ERROR, "the topic was deleted, or may no longer be read");
+        for (key, _) in
+            self.first_ends.extract_if(.., |key, _| !all.contains_key(self.topics.topic(key)))
+        {
+            let error =
+                Error::user(SqlState::IO_ERROR, "the topic was deleted, or may no longer be read");
             let at = position(self.topics.topic(&key), key.1, self.positions[&key].offset);
             self.rows.errors.push(error_at(&at, "source", &error, None, None));
         }
@@ -258,16 +295,33 @@ impl KafkaReader {
     /// A partition is caught up if it is at its end, and that end is recent: a client whose queue is full does not fetch.
     fn progress(&mut self) -> ReadProgress {
         let Some(runs) = &mut self.runs else { return ReadProgress::default() };
-        let runs = runs.drain(..).map(|(partition, rows)| (self.topics.split(&partition), rows)).collect();
+        let runs =
+            runs.drain(..).map(|(partition, rows)| (self.topics.split(&partition), rows)).collect();
         let is_recent = self.undrained.is_none_or(|rows| rows >= TURNOVER_ROWS);
         self.undrained = self.undrained.map(|rows| if is_recent { 0 } else { rows });
         let is_caught_up = |partition: &PartitionKey| {
-            let end = self.reported.0.get(&self.topics.split(partition)).and_then(|end| end.parse::<i64>().ok());
-            is_recent && self.positions.get(partition).zip(end).is_some_and(|(saved, end)| saved.offset >= end)
+            let end = self
+                .reported
+                .0
+                .get(&self.topics.split(partition))
+                .and_then(|end| end.parse::<i64>().ok());
+            is_recent
+                && self
+                    .positions
+                    .get(partition)
+                    .zip(end)
+                    .is_some_and(|(saved, end)| saved.offset >= end)
         };
-        let own = self.positions.keys().filter(|partition| is_split_of(&self.topics.split(partition), self.index, self.count));
-        let own = own.filter(|partition| !self.has_discovered || self.first_ends.contains_key(partition));
-        let backlog = own.filter(|partition| !is_caught_up(partition)).map(|partition| self.topics.split(partition)).collect();
+        let own = self
+            .positions
+            .keys()
+            .filter(|partition| is_split_of(&self.topics.split(partition), self.index, self.count));
+        let own =
+            own.filter(|partition| !self.has_discovered || self.first_ends.contains_key(partition));
+        let backlog = own
+            .filter(|partition| !is_caught_up(partition))
+            .map(|partition| self.topics.split(partition))
+            .collect();
         ReadProgress { runs, backlog, ended: Vec::new(), read_at: Some(clock::unix_micros()) }
     }
 
@@ -292,20 +346,25 @@ impl KafkaReader {
     ) -> Result<()> {
         self.rows.forget_missing();
         // Messages arrive in runs per partition. Only the first and last of each run are fingerprinted.
-        let (mut next, mut bytes, mut newest, mut failure) = (Some(first), 0, None::<BorrowedMessage<'c>>, None);
+        let (mut next, mut bytes, mut newest, mut failure) =
+            (Some(first), 0, None::<BorrowedMessage<'c>>, None);
         let mut run = None;
         while let Some(message) = next {
             let mut is_full = false;
             match message.map(|message| (self.topics.of_message(&message), message)) {
-                Ok((key, message)) if self.bound.get(&key).is_some_and(|end| message.offset() >= *end) => {}
+                Ok((key, message))
+                    if self.bound.get(&key).is_some_and(|end| message.offset() >= *end) => {}
                 Ok((key, message)) => {
                     let taken = self.take(&message);
                     if let MessageOutcome::NeedsSchema(id) = taken {
                         self.held = Some((message.detach(), id));
                         break;
                     }
-                    (self.outage, is_full, bytes) =
-                        (None, taken == MessageOutcome::Last, bytes + message.payload_len() + message.key_len());
+                    (self.outage, is_full, bytes) = (
+                        None,
+                        taken == MessageOutcome::Last,
+                        bytes + message.payload_len() + message.key_len(),
+                    );
                     if run.replace(key) != Some(key) {
                         newest.iter().chain([&message]).for_each(|message| self.pass(message));
                     }
@@ -315,8 +374,9 @@ impl KafkaReader {
                 Err(error) if is_transient(&error) => self.note_outage(&error),
                 Err(error) => (failure, is_full) = (Some(error), true),
             }
-            is_full |=
-                self.rows.decoder.columns().rows() >= max_rows || bytes >= BATCH_BYTES || self.rows.errors.len() >= MAX_RECORDS_PER_EPOCH;
+            is_full |= self.rows.decoder.columns().rows() >= max_rows
+                || bytes >= BATCH_BYTES
+                || self.rows.errors.len() >= MAX_RECORDS_PER_EPOCH;
             next = if is_full { None } else { messages.next().now_or_never().flatten() };
             self.undrained = (is_full || next.is_some()).then(|| self.undrained.unwrap_or(0) + 1);
         }
@@ -324,14 +384,19 @@ impl KafkaReader {
         self.note_progress();
         let Some(error) = failure else { return Ok(()) };
         tracing::warn!(topics = ?self.spec.topics, error = crate::redact::for_log(&error), "kafka: reading starts over");
-        self.outage = Some(self.consumer()?.context().unavailable("Kafka cannot be read", &error).to_string());
+        self.outage = Some(
+            self.consumer()?.context().unavailable("Kafka cannot be read", &error).to_string(),
+        );
         self.reset_assignment()
     }
 
     fn note_outage(&mut self, error: &KafkaError) {
-        if error.rdkafka_error_code() == Some(RDKafkaErrorCode::AllBrokersDown) && self.outage.is_none() {
-            self.outage =
-                self.consumer.as_ref().map(|consumer| consumer.context().unavailable("Kafka cannot be reached", error).to_string());
+        if error.rdkafka_error_code() == Some(RDKafkaErrorCode::AllBrokersDown)
+            && self.outage.is_none()
+        {
+            self.outage = self.consumer.as_ref().map(|consumer| {
+                consumer.context().unavailable("Kafka cannot be reached", error).to_string()
+            });
             // A successful discovery ends the outage.
             self.discover_at = clock::now();
         }
@@ -358,9 +423,15 @@ impl KafkaReader {
         for found in consumer.position().iter().flat_map(TopicPartitionList::elements) {
             let partition = self.topics.key(|| found.topic(), found.partition());
             let split = self.topics.split(&partition);
-            let is_known = self.assigned.contains_key(&partition) && self.reported.0.contains_key(&split);
-            if let (Offset::Offset(offset), Some(saved)) = (found.offset(), self.positions.get_mut(&partition).filter(|_| is_known)) {
-                let end = self.reported.0[&split].parse().unwrap_or(0).min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
+            let is_known =
+                self.assigned.contains_key(&partition) && self.reported.0.contains_key(&split);
+            if let (Offset::Offset(offset), Some(saved)) =
+                (found.offset(), self.positions.get_mut(&partition).filter(|_| is_known))
+            {
+                let end = self.reported.0[&split]
+                    .parse()
+                    .unwrap_or(0)
+                    .min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
                 // Only up to the end offset: a position from before a reassignment may be stale.
                 if offset == end || self.bound.get(&partition) == Some(&end) && offset > end {
                     saved.offset = saved.offset.max(end);
@@ -372,7 +443,9 @@ impl KafkaReader {
 
     fn note_progress(&mut self) {
         for (partition, saved) in &self.positions {
-            if let Some(given) = self.assigned.get_mut(partition).filter(|given| **given != saved.offset) {
+            if let Some(given) =
+                self.assigned.get_mut(partition).filter(|given| **given != saved.offset)
+            {
                 *given = saved.offset;
                 self.changed.insert(self.topics.split(partition), saved.offset.to_string());
                 saved.fingerprints.write(&self.topics.split(partition), &mut self.changed);
@@ -381,11 +454,16 @@ impl KafkaReader {
     }
 
     fn ends(&self) -> Offsets {
-        self.consumer.as_ref().map(|consumer| consumer.context().ends(&self.spec.topics)).unwrap_or_default()
+        self.consumer
+            .as_ref()
+            .map(|consumer| consumer.context().ends(&self.spec.topics))
+            .unwrap_or_default()
     }
 
     fn is_caught_up(&self) -> bool {
-        let has_reached = |(partition, end): (&PartitionKey, &i64)| self.positions.get(partition).is_some_and(|saved| saved.offset >= *end);
+        let has_reached = |(partition, end): (&PartitionKey, &i64)| {
+            self.positions.get(partition).is_some_and(|saved| saved.offset >= *end)
+        };
         self.was_caught_up || self.has_discovered && self.first_ends.iter().all(has_reached)
     }
 
@@ -395,15 +473,30 @@ impl KafkaReader {
         let now = clock::unix_millis();
         let behind_since = self.behind_since_ms.unwrap_or(now);
         let is_plausible = |time: &u64| (1..now + MAX_CLOCK_SKEW_MS).contains(time);
-        let time = |saved: &SavedOffset| Some(u64::try_from(saved.fingerprints.last?.1).ok().filter(is_plausible).unwrap_or(behind_since));
+        let time = |saved: &SavedOffset| {
+            Some(
+                u64::try_from(saved.fingerprints.last?.1)
+                    .ok()
+                    .filter(is_plausible)
+                    .unwrap_or(behind_since),
+            )
+        };
         // The last offset may be a transaction marker.
         let is_behind = |(partition, saved): &(&PartitionKey, &SavedOffset)| {
-            ends.get(&self.topics.split(partition)).and_then(|end| end.parse::<i64>().ok()).is_some_and(|end| saved.offset + 1 < end)
+            ends.get(&self.topics.split(partition))
+                .and_then(|end| end.parse::<i64>().ok())
+                .is_some_and(|end| saved.offset + 1 < end)
         };
-        let own = self.positions.iter().filter(|(partition, _)| self.assigned.contains_key(partition));
-        let behind = own.clone().filter(is_behind).map(|(_, saved)| time(saved).unwrap_or(behind_since)).min();
+        let own =
+            self.positions.iter().filter(|(partition, _)| self.assigned.contains_key(partition));
+        let behind = own
+            .clone()
+            .filter(is_behind)
+            .map(|(_, saved)| time(saved).unwrap_or(behind_since))
+            .min();
         // End offsets are a few seconds old, but the client's queue shows a burst at once.
-        let queued = || own.filter_map(|(_, saved)| time(saved)).max().filter(|_| self.undrained > Some(1));
+        let queued =
+            || own.filter_map(|(_, saved)| time(saved)).max().filter(|_| self.undrained > Some(1));
         let since = behind.or_else(queued);
         self.behind_since_ms = since.map(|_| behind_since);
         if since.is_none() && self.was_caught_up && self.outage.is_none() {
@@ -416,7 +509,8 @@ impl KafkaReader {
         self.was_caught_up = self.is_caught_up();
         let (errors, offsets) = (self.rows.take_errors(), std::mem::take(&mut self.changed));
         let (rows, weights) = self.rows.decoder.columns().finish_changes()?;
-        metrics::counter!("eddyline_kafka_fetched_rows_total").increment((rows.num_rows() + errors.len()) as u64);
+        metrics::counter!("eddyline_kafka_fetched_rows_total")
+            .increment((rows.num_rows() + errors.len()) as u64);
         self.reported = (self.ends(), self.outage.clone());
         let (progress, ends) = (self.progress(), self.reported.0.clone());
         let unread_since_ms = self.unread_since(&ends);
@@ -436,22 +530,45 @@ impl KafkaReader {
 
 /// Whether an error concerns the connection or the consumer group, rather than the data.
 fn is_transient(error: &KafkaError) -> bool {
-    use RDKafkaErrorCode::{AllBrokersDown, BrokerTransportFailure, NetworkException, OperationTimedOut, RequestTimedOut, Resolve};
-    let passing = [AllBrokersDown, BrokerTransportFailure, NetworkException, OperationTimedOut, RequestTimedOut, Resolve];
-    error.rdkafka_error_code().is_some_and(|code| passing.contains(&code) || code == RDKafkaErrorCode::GroupAuthorizationFailed)
+    use RDKafkaErrorCode::{
+        AllBrokersDown, BrokerTransportFailure, NetworkException, OperationTimedOut,
+        RequestTimedOut, Resolve,
+    };
+    let passing = [
+        AllBrokersDown,
+        BrokerTransportFailure,
+        NetworkException,
+        OperationTimedOut,
+        RequestTimedOut,
+        Resolve,
+    ];
+    error.rdkafka_error_code().is_some_and(|code| {
+        passing.contains(&code) || code == RDKafkaErrorCode::GroupAuthorizationFailed
+    })
 }
 
 impl BoundedReader for KafkaReader {
     fn stop_at(&mut self, bound: &Offsets) {
-        self.bound = bound.iter().filter_map(|(split, end)| Some((self.topics.of_split(split)?, end.parse().ok()?))).collect();
+        self.bound = bound
+            .iter()
+            .filter_map(|(split, end)| Some((self.topics.of_split(split)?, end.parse().ok()?)))
+            .collect();
     }
 }
 
 /// Commits offsets to the consumer group for monitoring tools. They are never read back.
-fn commit_group_offsets(consumer: &Consumer, topics: &TopicNumbers, positions: &BTreeMap<PartitionKey, SavedOffset>) {
+fn commit_group_offsets(
+    consumer: &Consumer,
+    topics: &TopicNumbers,
+    positions: &BTreeMap<PartitionKey, SavedOffset>,
+) {
     let mut list = TopicPartitionList::new();
     for (partition, saved) in positions {
-        if let Err(error) = list.add_partition_offset(topics.topic(partition), partition.1, Offset::Offset(saved.offset)) {
+        if let Err(error) = list.add_partition_offset(
+            topics.topic(partition),
+            partition.1,
+            Offset::Offset(saved.offset),
+        ) {
             tracing::debug!(%error, "kafka: could not commit an offset");
         }
     }

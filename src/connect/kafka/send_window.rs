@@ -41,7 +41,9 @@ mod tests {
     #[test]
     fn the_window_follows_the_rate() {
         let mut window = SendWindow::new(Duration::from_secs(16), Duration::from_secs(1));
-        for (sent_kib, seconds, expected_kib) in [(64, 0, 128), (128, 2, 256), (1, 2, 256), (256, 5, 256), (256, 9, 128), (1, 9, 8)] {
+        for (sent_kib, seconds, expected_kib) in
+            [(64, 0, 128), (128, 2, 256), (1, 2, 256), (256, 5, 256), (256, 9, 128), (1, 9, 8)]
+        {
             window.adapt(sent_kib << 10, Duration::from_secs(seconds));
             assert_eq!(window.bytes >> 10, expected_kib);
         }

@@ -3,7 +3,9 @@
 //! Changes and the sink's position are committed in one transaction. The position is stored as the offset of a consumer group private
 //! to the sink. A new writer aborts its predecessor's open transaction, fences it, and reads the position.
 
-use super::client::{KafkaClientContext, consumer_settings, create, settings, wait_for_persistent_error};
+use super::client::{
+    KafkaClientContext, consumer_settings, create, settings, wait_for_persistent_error,
+};
 use super::send_window::{MESSAGE_OVERHEAD_BYTES, SendWindow};
 use super::{CONNECT_TIMEOUT, KafkaConnection, partitions};
 use crate::options::OptionReader;
@@ -69,7 +71,8 @@ impl KafkaSinkSpec {
         let format = SinkFormat::parse(spec)?;
         let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
-        let max_message_bytes = options.parse("properties.message.max.bytes", "a number of bytes")?;
+        let max_message_bytes =
+            options.parse("properties.message.max.bytes", "a number of bytes")?;
         let topic = options.required("topic", "the topic's name")?.to_owned();
         let connection = KafkaConnection::parse(&mut options, true)?;
         let exactly_once = options.flag("exactly_once", true)?;
@@ -78,8 +81,10 @@ impl KafkaSinkSpec {
         let copies = options.parse::<i32>("topic.replication.factor", "a number of replicas")?;
         options.finish("connector \"kafka\"")?;
         // -1 selects the broker default.
-        let create = create.then_some((i32::try_from(partitions).unwrap_or(i32::MAX), copies.unwrap_or(-1)));
-        let spec = KafkaSinkSpec { topic, format, max_message_bytes, exactly_once, create, connection };
+        let create =
+            create.then_some((i32::try_from(partitions).unwrap_or(i32::MAX), copies.unwrap_or(-1)));
+        let spec =
+            KafkaSinkSpec { topic, format, max_message_bytes, exactly_once, create, connection };
         settings(&spec.connection, &PRODUCER)?;
         Ok(spec)
     }
@@ -97,9 +102,13 @@ impl KafkaSinkSpec {
     }
 
     fn send_window(&self) -> SendWindow {
-        let given = ["delivery.timeout.ms", "transaction.timeout.ms"].into_iter().filter_map(|name| self.connection.duration(name));
+        let given = ["delivery.timeout.ms", "transaction.timeout.ms"]
+            .into_iter()
+            .filter_map(|name| self.connection.duration(name));
         // 0 means no timeout.
-        let shortest = given.filter(|timeout| !timeout.is_zero()).fold(self.delivery_timeout().min(TIMEOUT), Duration::min);
+        let shortest = given
+            .filter(|timeout| !timeout.is_zero())
+            .fold(self.delivery_timeout().min(TIMEOUT), Duration::min);
         SendWindow::new(shortest, self.connection.duration("linger.ms").unwrap_or_default())
     }
 
@@ -107,16 +116,31 @@ impl KafkaSinkSpec {
     async fn topic_limit(&self) -> Option<usize> {
         let admin = self.admin().ok()?;
         let options = AdminOptions::new().request_timeout(Some(CONNECT_TIMEOUT));
-        let described = admin.describe_configs([&ResourceSpecifier::Topic(&self.topic)], &options).await.ok()?.pop()?.ok()?;
+        let described = admin
+            .describe_configs([&ResourceSpecifier::Topic(&self.topic)], &options)
+            .await
+            .ok()?
+            .pop()?
+            .ok()?;
         described.get("max.message.bytes")?.value.as_ref()?.parse().ok()
     }
 
     /// Without a known limit the brokers decide what is too large.
-    fn producer(&self, name: &str, limit: Option<usize>, topic_limit: Option<usize>) -> Result<Arc<BaseProducer<KafkaClientContext>>> {
+    fn producer(
+        &self,
+        name: &str,
+        limit: Option<usize>,
+        topic_limit: Option<usize>,
+    ) -> Result<Arc<BaseProducer<KafkaClientContext>>> {
         let mut config = settings(&self.connection, &PRODUCER)?;
-        config.set("message.max.bytes", limit.unwrap_or(QUEUE_BYTES).clamp(1000, QUEUE_BYTES).to_string());
+        config.set(
+            "message.max.bytes",
+            limit.unwrap_or(QUEUE_BYTES).clamp(1000, QUEUE_BYTES).to_string(),
+        );
         // Brokers apply the topic's limit to a whole batch of messages.
-        if let Some(bytes) = topic_limit.filter(|bytes| *bytes < DEFAULT_BATCH_BYTES && config.get("batch.size").is_none()) {
+        if let Some(bytes) = topic_limit
+            .filter(|bytes| *bytes < DEFAULT_BATCH_BYTES && config.get("batch.size").is_none())
+        {
             config.set("batch.size", bytes.max(1).to_string());
         }
         if self.exactly_once {
@@ -166,11 +190,17 @@ fn init_transactions(producer: &BaseProducer<KafkaClientContext>, timeout: Durat
 }
 
 async fn create_topic(spec: &KafkaSinkSpec, partitions: i32, copies: i32) -> Result<()> {
-    let failed = |why: String| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("topic \"{}\" cannot be created: {why}", spec.topic));
+    let failed = |why: String| {
+        Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("topic \"{}\" cannot be created: {why}", spec.topic),
+        )
+    };
     let admin = spec.admin()?;
     let topic = NewTopic::new(&spec.topic, partitions, TopicReplication::Fixed(copies));
     let options = AdminOptions::new().request_timeout(Some(spec.timeout()));
-    let answers = admin.create_topics([&topic], &options).await.map_err(|e| failed(e.to_string()))?;
+    let answers =
+        admin.create_topics([&topic], &options).await.map_err(|e| failed(e.to_string()))?;
     match answers.into_iter().find_map(|answer| answer.err()) {
         None | Some((_, RDKafkaErrorCode::TopicAlreadyExists)) => Ok(()),
         Some((_, code)) => Err(failed(code.to_string())),
@@ -236,10 +266,17 @@ impl KafkaWriter {
             if spec.exactly_once {
                 init_transactions(&producer, spec.timeout())?;
                 let name = format!("{}{}", spec.connection.group_prefix, opening.name);
-                group = Some(create(&spec.connection, &consumer_settings(&spec.connection, Some(&name))?)?);
+                group = Some(create(
+                    &spec.connection,
+                    &consumer_settings(&spec.connection, Some(&name))?,
+                )?);
             }
             Ok(KafkaWriter(Arc::new(BlockingKafkaWriter {
-                queue_kib: spec.connection.settings.get(QUEUE_SETTING).and_then(|kib| kib.parse().ok()),
+                queue_kib: spec
+                    .connection
+                    .settings
+                    .get(QUEUE_SETTING)
+                    .and_then(|kib| kib.parse().ok()),
                 window: spec.send_window().into(),
                 unacknowledged: Mutex::default(),
                 is_abandoned: AtomicBool::new(false),
@@ -256,8 +293,12 @@ impl KafkaWriter {
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    spawn::blocking(work).await.map_err(|e| Error::internal(format!("a call to Kafka ended: {e}")))?
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    spawn::blocking(work)
+        .await
+        .map_err(|e| Error::internal(format!("a call to Kafka ended: {e}")))?
 }
 
 impl BlockingKafkaWriter {
@@ -271,8 +312,9 @@ impl BlockingKafkaWriter {
         let Some(group) = &self.group else { return Ok(None) };
         let mut asked = TopicPartitionList::new();
         asked.add_partition(&self.spec.topic, 0);
-        let answer =
-            group.committed_offsets(asked, self.spec.timeout()).map_err(self.failed("could not read the sink's position from Kafka"))?;
+        let answer = group
+            .committed_offsets(asked, self.spec.timeout())
+            .map_err(self.failed("could not read the sink's position from Kafka"))?;
         let found = answer.find_partition(&self.spec.topic, 0).map(|p| p.offset());
         Ok(match found {
             Some(Offset::Offset(position)) => Some(position),
@@ -286,8 +328,12 @@ impl BlockingKafkaWriter {
         self.producer.poll(Duration::ZERO);
         match self.producer.context() {
             reasons if reasons.count() == 0 => Ok(()),
-            reasons => Err(Error::new(ErrorKind::Unavailable, SqlState("08006"), "the connection to Kafka was lost")
-                .with_detail(reasons.last().unwrap_or_default())),
+            reasons => Err(Error::new(
+                ErrorKind::Unavailable,
+                SqlState("08006"),
+                "the connection to Kafka was lost",
+            )
+            .with_detail(reasons.last().unwrap_or_default())),
         }
     }
 
@@ -301,19 +347,33 @@ impl BlockingKafkaWriter {
             return self.send(changes);
         };
         self.check_connection()?;
-        self.producer.begin_transaction().map_err(self.failed("could not begin a Kafka transaction"))?;
+        self.producer
+            .begin_transaction()
+            .map_err(self.failed("could not begin a Kafka transaction"))?;
         let failed = self.failed("could not commit a Kafka transaction");
         let done = self.send(changes).and_then(|written| {
             let end = match written {
                 SinkWriteOutcome::All => changes.end,
                 SinkWriteOutcome::Prefix(count) => changes.start() + count as i64,
-                _ => return self.producer.abort_transaction(self.spec.timeout()).map(|()| written).map_err(&failed),
+                _ => {
+                    return self
+                        .producer
+                        .abort_transaction(self.spec.timeout())
+                        .map(|()| written)
+                        .map_err(&failed);
+                }
             };
             let mut position = TopicPartitionList::new();
-            position.add_partition_offset(&self.spec.topic, 0, Offset::Offset(end)).map_err(&failed)?;
-            let group = group.group_metadata().ok_or_else(|| Error::internal("a consumer without a group"))?;
+            position
+                .add_partition_offset(&self.spec.topic, 0, Offset::Offset(end))
+                .map_err(&failed)?;
+            let group = group
+                .group_metadata()
+                .ok_or_else(|| Error::internal("a consumer without a group"))?;
             self.check_connection()?;
-            self.producer.send_offsets_to_transaction(&position, &group, self.spec.timeout()).map_err(&failed)?;
+            self.producer
+                .send_offsets_to_transaction(&position, &group, self.spec.timeout())
+                .map_err(&failed)?;
             self.check_connection()?;
             self.check_abandoned().map_err(&failed)?;
             self.producer.commit_transaction(self.spec.timeout()).map(|()| written).map_err(&failed)
@@ -328,8 +388,11 @@ impl BlockingKafkaWriter {
     /// Returns once every sent message has a delivery report. Sends nothing if a message is known to be rejected.
     fn send(&self, changes: &SinkChanges) -> Result<SinkWriteOutcome> {
         let (mut messages, mut bytes, mut too_large) = (Vec::new(), Vec::new(), Vec::new());
-        let mut rejected =
-            self.encoder.each(&changes.kinds, &changes.rows, clock::unix_millis(), |EncodedMessage { row, key, value }| {
+        let mut rejected = self.encoder.each(
+            &changes.kinds,
+            &changes.rows,
+            clock::unix_millis(),
+            |EncodedMessage { row, key, value }| {
                 let start = bytes.len();
                 let parts = [key, value].map(|part| {
                     let start = bytes.len();
@@ -341,25 +404,33 @@ impl BlockingKafkaWriter {
                     Some(format!("the topic's limit is {}", self.limit))
                 } else {
                     // The queue counts only values.
-                    let too_small = self.queue_kib.filter(|kib| value.is_some_and(|value| value.len() > kib * 1024));
+                    let too_small = self
+                        .queue_kib
+                        .filter(|kib| value.is_some_and(|value| value.len() > kib * 1024));
                     too_small.map(|kib| format!("properties.{QUEUE_SETTING} is {kib}"))
                 };
-                if let Some(limit) = exceeded.filter(|_| too_large.last().is_none_or(|(last, _)| *last != row)) {
+                if let Some(limit) =
+                    exceeded.filter(|_| too_large.last().is_none_or(|(last, _)| *last != row))
+                {
                     let message = format!("the message has {size} bytes, but {limit}");
                     too_large.push((row, Error::user(SqlState::LIMIT_EXCEEDED, message)));
                 }
                 Ok(())
-            })?;
+            },
+        )?;
         rejected.append(&mut too_large);
         if !rejected.is_empty() {
             rejected.sort_by_key(|(row, _)| *row);
             return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }
-        let (failed, errors_before) = (self.failed("could not send messages to Kafka"), self.producer.context().count());
+        let (failed, errors_before) =
+            (self.failed("could not send messages to Kafka"), self.producer.context().count());
         let error = match self.produce(&messages, &bytes) {
             Ok(outcome) => return Ok(outcome),
             // The brokers are only slow. Without transactions, nothing would keep this producer's requests from following its successor's.
-            Err(error @ KafkaError::Flush(_)) if !self.spec.exactly_once && self.producer.context().count() == errors_before => {
+            Err(error @ KafkaError::Flush(_))
+                if !self.spec.exactly_once && self.producer.context().count() == errors_before =>
+            {
                 self.window.lock().reset();
                 return Ok(SinkWriteOutcome::RetryAfter(Duration::ZERO, failed(error)));
             }
@@ -368,14 +439,21 @@ impl BlockingKafkaWriter {
         use RDKafkaErrorCode::{InvalidRecord, MessageBatchTooLarge, MessageSizeTooLarge};
         match error.rdkafka_error_code() {
             Some(code @ (InvalidRecord | MessageBatchTooLarge | MessageSizeTooLarge)) => {
-                Ok(SinkWriteOutcome::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, format!("Kafka rejects the message: {code}"))))
+                Ok(SinkWriteOutcome::RejectedBatch(Error::user(
+                    SqlState::DATA_EXCEPTION,
+                    format!("Kafka rejects the message: {code}"),
+                )))
             }
             _ => Err(failed(error)),
         }
     }
 
     /// Sends whole rows, one window at a time, until the time budget is spent.
-    fn produce(&self, messages: &[BufferedMessage], bytes: &[u8]) -> Result<SinkWriteOutcome, KafkaError> {
+    fn produce(
+        &self,
+        messages: &[BufferedMessage],
+        bytes: &[u8],
+    ) -> Result<SinkWriteOutcome, KafkaError> {
         if self.producer.in_flight_count() > 0 {
             self.flush()?;
         }
@@ -387,13 +465,22 @@ impl BlockingKafkaWriter {
         let deadline = window_start + window.budget;
         let mut rows = messages.chunk_by(|a, b| a.row == b.row).peekable();
         while let Some(row) = rows.next() {
-            let queued = row.iter().try_for_each(|message| self.enqueue(message, bytes).map(|size| sent += size + MESSAGE_OVERHEAD_BYTES));
+            let queued = row.iter().try_for_each(|message| {
+                self.enqueue(message, bytes).map(|size| sent += size + MESSAGE_OVERHEAD_BYTES)
+            });
             let has_more = rows.peek().is_some();
             if queued.is_ok() && has_more && sent < window.bytes && clock::now() < deadline {
                 continue;
             }
-            let outcome = || if has_more { SinkWriteOutcome::Prefix(row[0].row + 1) } else { SinkWriteOutcome::All };
-            self.flush().inspect_err(|_| *self.unacknowledged.lock() = queued.is_ok().then(outcome))?;
+            let outcome = || {
+                if has_more {
+                    SinkWriteOutcome::Prefix(row[0].row + 1)
+                } else {
+                    SinkWriteOutcome::All
+                }
+            };
+            self.flush()
+                .inspect_err(|_| *self.unacknowledged.lock() = queued.is_ok().then(outcome))?;
             // After the first message that fails, the producer refuses the others for that reason.
             self.producer.context().undelivered().map_or(queued, Err)?;
             window.adapt(std::mem::take(&mut sent), clock::now().duration_since(window_start));
@@ -413,7 +500,9 @@ impl BlockingKafkaWriter {
                 return Err(error);
             }
             // A failed transaction sends no more, so what is still queued would get no report.
-            if self.spec.exactly_once && self.producer.context().has_undelivered() || self.check_abandoned().is_err() {
+            if self.spec.exactly_once && self.producer.context().has_undelivered()
+                || self.check_abandoned().is_err()
+            {
                 self.producer.purge(PurgeConfig::default().queue());
             }
         }
@@ -424,10 +513,12 @@ impl BlockingKafkaWriter {
     fn enqueue(&self, message: &BufferedMessage, bytes: &[u8]) -> Result<usize, KafkaError> {
         self.check_abandoned()?;
         let [key, payload] = message.parts.clone().map(|part| part.map(|range| &bytes[range]));
-        let mut record = BaseRecord::<[u8], [u8]> { key, payload, ..BaseRecord::to(&self.spec.topic) };
+        let mut record =
+            BaseRecord::<[u8], [u8]> { key, payload, ..BaseRecord::to(&self.spec.topic) };
         let mut deadline = None;
         while let Err((error, back)) = self.producer.send(record) {
-            let is_late = clock::now() > *deadline.get_or_insert_with(|| clock::now() + self.spec.delivery_timeout());
+            let is_late = clock::now()
+                > *deadline.get_or_insert_with(|| clock::now() + self.spec.delivery_timeout());
             if is_late || error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) {
                 return Err(error);
             }

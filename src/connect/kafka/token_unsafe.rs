@@ -13,7 +13,10 @@ pub(super) fn set_token(
     (token, expiry): &ExpiringCredential<String>,
     extensions: &[String],
 ) -> Result<()> {
-    let text = |text: &String| CString::new(text.as_str()).map_err(|_| Error::unavailable("the token or an extension has a zero byte"));
+    let text = |text: &String| {
+        CString::new(text.as_str())
+            .map_err(|_| Error::unavailable("the token or an extension has a zero byte"))
+    };
     let token = text(token)?;
     let extensions = extensions.iter().map(text).collect::<Result<Vec<_>>>()?;
     let mut pointers = Vec::from_iter(extensions.iter().map(|text| text.as_ptr()));
@@ -37,5 +40,8 @@ pub(super) fn set_token(
     }
     // After its colon, the reason may quote the token.
     let reason = CStr::from_bytes_until_nul(&reason).unwrap_or_default().to_string_lossy();
-    Err(Error::unavailable(format!("the token cannot be used: {}", reason.split(':').next().unwrap_or_default())))
+    Err(Error::unavailable(format!(
+        "the token cannot be used: {}",
+        reason.split(':').next().unwrap_or_default()
+    )))
 }

@@ -21,31 +21,48 @@ impl TopicSelection {
             if options.text("topic").is_some() {
                 return Err(refused("options \"topic\" and \"topic.pattern\" exclude each other"));
             }
-            let whole = regex::Regex::new(pattern).and_then(|_| regex::Regex::new(&format!("^(?:{pattern})$")));
-            return whole
-                .map(TopicSelection::Pattern)
-                .map_err(|_| invalid("topic.pattern", pattern, "a regular expression such as 'orders-.*'"));
+            let whole = regex::Regex::new(pattern)
+                .and_then(|_| regex::Regex::new(&format!("^(?:{pattern})$")));
+            return whole.map(TopicSelection::Pattern).map_err(|_| {
+                invalid("topic.pattern", pattern, "a regular expression such as 'orders-.*'")
+            });
         }
         let given = options.required("topic", "the topic's name")?;
         let names = BTreeSet::from_iter(given.split(',').map(|name| name.trim().to_owned()));
         match given.contains(',') {
-            true if names.contains("") => Err(invalid("topic", given, "names with commas between them")),
+            true if names.contains("") => {
+                Err(invalid("topic", given, "names with commas between them"))
+            }
             true => Ok(TopicSelection::List(names)),
             false => Ok(TopicSelection::One(given.to_owned())),
         }
     }
 
     /// The partitions by topic. Blocks.
-    pub(super) fn partitions(&self, consumer: &Consumer, timeout: Duration) -> Result<BTreeMap<String, Vec<i32>>> {
+    pub(super) fn partitions(
+        &self,
+        consumer: &Consumer,
+        timeout: Duration,
+    ) -> Result<BTreeMap<String, Vec<i32>>> {
         let of = |topic: &String| Ok((topic.clone(), partitions::list(consumer, topic, timeout)?));
         match self {
             TopicSelection::One(topic) => [topic].into_iter().map(of).collect(),
             TopicSelection::List(topics) => topics.iter().map(of).collect(),
             TopicSelection::Pattern(pattern) => {
-                let all =
-                    consumer.fetch_metadata(None, timeout).map_err(|e| consumer.context().unavailable("Kafka cannot be reached", &e))?;
-                let matching = all.topics().iter().filter(|topic| !topic.name().starts_with("__") && pattern.is_match(topic.name()));
-                Ok(matching.map(|topic| (topic.name().to_owned(), topic.partitions().iter().map(|of| of.id()).collect())).collect())
+                let all = consumer
+                    .fetch_metadata(None, timeout)
+                    .map_err(|e| consumer.context().unavailable("Kafka cannot be reached", &e))?;
+                let matching = all.topics().iter().filter(|topic| {
+                    !topic.name().starts_with("__") && pattern.is_match(topic.name())
+                });
+                Ok(matching
+                    .map(|topic| {
+                        (
+                            topic.name().to_owned(),
+                            topic.partitions().iter().map(|of| of.id()).collect(),
+                        )
+                    })
+                    .collect())
             }
         }
     }
@@ -73,7 +90,11 @@ pub(super) struct TopicNumbers {
 
 impl TopicNumbers {
     pub fn new(selection: &TopicSelection) -> Self {
-        let names = if let TopicSelection::One(topic) = selection { vec![topic.clone()] } else { Vec::new() };
+        let names = if let TopicSelection::One(topic) = selection {
+            vec![topic.clone()]
+        } else {
+            Vec::new()
+        };
         TopicNumbers { selection: selection.clone(), names, numbers: BTreeMap::new() }
     }
 
@@ -97,7 +118,10 @@ impl TopicNumbers {
 
     pub fn of_split(&mut self, split: &str) -> Option<PartitionKey> {
         let (topic, partition) = split.rsplit_once('/').unwrap_or(("", split));
-        Some(self.key(|| topic.trim_start_matches('/'), partition.parse().ok().filter(|_| !crate::is_note(split))?))
+        Some(self.key(
+            || topic.trim_start_matches('/'),
+            partition.parse().ok().filter(|_| !crate::is_note(split))?,
+        ))
     }
 
     pub fn topic(&self, key: &PartitionKey) -> &str {

@@ -12,8 +12,12 @@ use eddyline_types::{Error, Result, SqlState};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const THROTTLED: [&str; 4] =
-    ["ProvisionedThroughputExceededException", "LimitExceededException", "ThrottlingException", "KMSThrottlingException"];
+const THROTTLED: [&str; 4] = [
+    "ProvisionedThroughputExceededException",
+    "LimitExceededException",
+    "ThrottlingException",
+    "KMSThrottlingException",
+];
 /// Throttling is an outage only after these attempts, which take longer than the 5 s that a full read blocks a shard for.
 const ATTEMPTS: u32 = 7;
 
@@ -42,7 +46,10 @@ impl KinesisAddress {
     }
 
     fn client(&self) -> Result<KinesisClient> {
-        Ok(KinesisClient { service: AwsService::new("Kinesis", &self.identity, &self.url, self.timeout)?, stream: self.stream.clone() })
+        Ok(KinesisClient {
+            service: AwsService::new("Kinesis", &self.identity, &self.url, self.timeout)?,
+            stream: self.stream.clone(),
+        })
     }
 }
 
@@ -53,15 +60,27 @@ struct KinesisClient {
 
 impl KinesisClient {
     /// Adds the stream to a request. A token or an iterator stands for its name, but an iterator not for its ARN.
-    async fn call(&self, operation: &str, mut request: Value) -> Result<ServiceResponse, AwsException> {
+    async fn call(
+        &self,
+        operation: &str,
+        mut request: Value,
+    ) -> Result<ServiceResponse, AwsException> {
         let is_arn = self.stream.starts_with("arn:");
         if request["NextToken"].is_null() && (is_arn || request["ShardIterator"].is_null()) {
             request[if is_arn { "StreamARN" } else { "StreamName" }] = self.stream.as_str().into();
         }
         let mut attempt = 0;
         loop {
-            match self.service.call(&format!("Kinesis_20131202.{operation}"), request.to_string()).await {
-                Err(exception) if THROTTLED.contains(&exception.name.as_str()) && attempt + 1 < ATTEMPTS => back_off(attempt).await,
+            match self
+                .service
+                .call(&format!("Kinesis_20131202.{operation}"), request.to_string())
+                .await
+            {
+                Err(exception)
+                    if THROTTLED.contains(&exception.name.as_str()) && attempt + 1 < ATTEMPTS =>
+                {
+                    back_off(attempt).await
+                }
                 outcome => return outcome,
             }
             attempt += 1;
@@ -70,10 +89,15 @@ impl KinesisClient {
 
     async fn summary(&self) -> Result<Value> {
         match self.call("DescribeStreamSummary", json!({})).await {
-            Err(exception) if exception.name == "ResourceNotFoundException" => {
-                Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("stream \"{}\" does not exist", self.stream)))
-            }
-            response => response?.json().get("StreamDescriptionSummary").cloned().ok_or_else(|| self.malformed()),
+            Err(exception) if exception.name == "ResourceNotFoundException" => Err(Error::user(
+                SqlState::UNDEFINED_OBJECT,
+                format!("stream \"{}\" does not exist", self.stream),
+            )),
+            response => response?
+                .json()
+                .get("StreamDescriptionSummary")
+                .cloned()
+                .ok_or_else(|| self.malformed()),
         }
     }
 

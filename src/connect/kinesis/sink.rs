@@ -2,7 +2,10 @@
 
 use super::{ATTEMPTS, KinesisAddress, KinesisClient, back_off};
 use crate::options::OptionReader;
-use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options, rejection};
+use crate::sink::{
+    SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options,
+    rejection,
+};
 use crate::sink_format::{SinkFormat, check_size, encode_values, json_keys};
 use async_trait::async_trait;
 use eddyline_formats::message::MessageEncoder;
@@ -26,7 +29,10 @@ impl KinesisSinkSpec {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
-        let parsed = KinesisSinkSpec { address: KinesisAddress::parse(&mut options)?, format: SinkFormat::parse(spec)? };
+        let parsed = KinesisSinkSpec {
+            address: KinesisAddress::parse(&mut options)?,
+            format: SinkFormat::parse(spec)?,
+        };
         options.finish("connector \"kinesis\"").map(|()| parsed)
     }
 }
@@ -55,18 +61,32 @@ impl KinesisWriter {
     pub async fn open(sink: SinkWriterParams) -> Result<Self> {
         let spec = KinesisSinkSpec::parse(&sink.spec)?;
         let client = spec.address.client()?;
-        let max_record_bytes = (client.summary().await?["MaxRecordSizeInKiB"].as_u64().unwrap_or(1024) as usize).saturating_mul(1024);
+        let max_record_bytes =
+            (client.summary().await?["MaxRecordSizeInKiB"].as_u64().unwrap_or(1024) as usize)
+                .saturating_mul(1024);
         let encoder = spec.format.encoder(&client.stream, &[], &sink.name).await?;
-        Ok(KinesisWriter { client, encoder, key: sink.key, max_record_bytes, unsent: VecDeque::new() })
+        Ok(KinesisWriter {
+            client,
+            encoder,
+            key: sink.key,
+            max_record_bytes,
+            unsent: VecDeque::new(),
+        })
     }
 
     /// Returns the rejected rows.
     fn queue(&mut self, changes: &SinkChanges) -> Result<Vec<(usize, Error)>> {
         let keys = json_keys(&changes.rows.project(&self.key)?)?;
         encode_values(&self.encoder, changes, &mut |row, data| {
-            let key = if self.key.is_empty() { (changes.start() + row as i64).to_string() } else { keys[row].clone() };
+            let key = if self.key.is_empty() {
+                (changes.start() + row as i64).to_string()
+            } else {
+                keys[row].clone()
+            };
             if key.encode_utf16().count() > MAX_KEY_CHARS {
-                return Err(rejection(format!("the partition key has more than {MAX_KEY_CHARS} characters")));
+                return Err(rejection(format!(
+                    "the partition key has more than {MAX_KEY_CHARS} characters"
+                )));
             }
             check_size(key.len() + data.len(), self.max_record_bytes)
                 .map(|()| self.unsent.push_back(UnsentRecord { key, data: data.to_vec() }))
@@ -78,10 +98,15 @@ impl KinesisWriter {
         let mut keys = BTreeSet::new();
         let mut requests: Vec<Vec<usize>> = Vec::new();
         let mut bytes = 0;
-        for (at, record) in self.unsent.iter().enumerate().filter(|(_, record)| keys.insert(&record.key)) {
+        for (at, record) in
+            self.unsent.iter().enumerate().filter(|(_, record)| keys.insert(&record.key))
+        {
             let size = record.key.len() + record.data.len();
             bytes += size;
-            match requests.last_mut().filter(|request| request.len() < REQUEST_RECORDS && bytes <= REQUEST_BYTES) {
+            match requests
+                .last_mut()
+                .filter(|request| request.len() < REQUEST_RECORDS && bytes <= REQUEST_BYTES)
+            {
                 Some(request) => request.push(at),
                 None => {
                     requests.push(vec![at]);
@@ -95,16 +120,34 @@ impl KinesisWriter {
 
     /// The outcome of each record.
     async fn put(&self, request: &[usize]) -> Result<Vec<Result<()>>> {
-        let entry =
-            |at: &usize| json!({ "PartitionKey": self.unsent[*at].key, "Data": eddyline_formats::to_base64(&self.unsent[*at].data) });
-        let found =
-            self.client.call("PutRecords", Value::from_iter([("Records", Value::from_iter(request.iter().map(entry)))])).await?.json();
-        let results =
-            found["Records"].as_array().filter(|results| results.len() == request.len()).ok_or_else(|| self.client.malformed())?;
+        let entry = |at: &usize| json!({ "PartitionKey": self.unsent[*at].key, "Data": eddyline_formats::to_base64(&self.unsent[*at].data) });
+        let found = self
+            .client
+            .call(
+                "PutRecords",
+                Value::from_iter([("Records", Value::from_iter(request.iter().map(entry)))]),
+            )
+            .await?
+            .json();
+        let results = found["Records"]
+            .as_array()
+            .filter(|results| results.len() == request.len())
+            .ok_or_else(|| self.client.malformed())?;
         let failure = |result: &Value| {
-            self.client.service.client.error(["ErrorCode", "ErrorMessage"].map(|name| result[name].as_str().unwrap_or_default()).join(" "))
+            self.client.service.client.error(
+                ["ErrorCode", "ErrorMessage"]
+                    .map(|name| result[name].as_str().unwrap_or_default())
+                    .join(" "),
+            )
         };
-        Ok(results.iter().map(|result| if result["SequenceNumber"].is_string() { Ok(()) } else { Err(failure(result)) }).collect())
+        Ok(results
+            .iter()
+            .map(
+                |result| {
+                    if result["SequenceNumber"].is_string() { Ok(()) } else { Err(failure(result)) }
+                },
+            )
+            .collect())
     }
 }
 
@@ -127,7 +170,8 @@ impl SinkWriter for KinesisWriter {
         while !self.unsent.is_empty() {
             let requests = self.next_requests();
             // All requests end before the next ones begin, also after an error.
-            let responses = futures::future::join_all(requests.iter().map(|request| self.put(request))).await;
+            let responses =
+                futures::future::join_all(requests.iter().map(|request| self.put(request))).await;
             let mut is_sent = vec![false; self.unsent.len()];
             let mut failure = None;
             for (request, response) in requests.iter().zip(responses) {
@@ -139,7 +183,9 @@ impl SinkWriter for KinesisWriter {
             let mut is_sent = is_sent.into_iter();
             self.unsent.retain(|_| is_sent.next() == Some(false));
             match failure {
-                Some(error) if failures > ATTEMPTS / 2 => return Ok(SinkWriteOutcome::RetryAfter(Duration::from_secs(1), error)),
+                Some(error) if failures > ATTEMPTS / 2 => {
+                    return Ok(SinkWriteOutcome::RetryAfter(Duration::from_secs(1), error));
+                }
                 Some(_) => back_off(failures).await,
                 None => {}
             }

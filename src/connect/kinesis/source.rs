@@ -1,7 +1,9 @@
 //! The Kinesis source. Each shard is a split, and is read only after its parents have ended, which keeps every key in order.
 
 use super::{KinesisAddress, KinesisClient, aggregation};
-use crate::feed::{self, FeedBatch, FeedMessage, FeedSender, FeedStartup, MessageFeed, stored_number};
+use crate::feed::{
+    self, FeedBatch, FeedMessage, FeedSender, FeedStartup, MessageFeed, stored_number,
+};
 use crate::message_rows::MessageColumns;
 use crate::options::OptionReader;
 use crate::{ReaderStart, SourceReader, is_note};
@@ -49,7 +51,11 @@ impl KinesisSourceSpec {
             address: KinesisAddress::parse(&mut options)?,
             start: FeedStartup::parse(&mut options)?,
             poll_interval: options.duration("poll_interval", Duration::from_millis(500))?,
-            columns: MessageColumns::parse(spec, &mut options, &["offset", "header", "topic", "subject"])?,
+            columns: MessageColumns::parse(
+                spec,
+                &mut options,
+                &["offset", "header", "topic", "subject"],
+            )?,
         };
         if !(MIN_INTERVAL..=Duration::from_secs(3600)).contains(&parsed.poll_interval) {
             return Err(crate::options::invalid(
@@ -77,11 +83,21 @@ fn time_note(shard: &str) -> String {
 pub(crate) fn open(source: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceReader>> {
     let spec = KinesisSourceSpec::parse(source)?;
     let mut shards = BTreeMap::new();
-    for (id, offset) in start.offsets.iter().filter(|(split, offset)| !is_note(split) && *offset != GONE) {
-        shards.insert(id.clone(), ShardState::new(offset, stored_number(&start.offsets, &time_note(id))?.unwrap_or(0)));
+    for (id, offset) in
+        start.offsets.iter().filter(|(split, offset)| !is_note(split) && *offset != GONE)
+    {
+        shards.insert(
+            id.clone(),
+            ShardState::new(offset, stored_number(&start.offsets, &time_note(id))?.unwrap_or(0)),
+        );
     }
     let created_ms = stored_number(&start.offsets, CREATED_NOTE)?;
-    feed::open(source, &spec.columns.clone(), &start, Box::new(KinesisFeed { spec, shards, created_ms, retention_ms: u64::MAX }))
+    feed::open(
+        source,
+        &spec.columns.clone(),
+        &start,
+        Box::new(KinesisFeed { spec, shards, created_ms, retention_ms: u64::MAX }),
+    )
 }
 
 #[derive(Deserialize)]
@@ -115,18 +131,31 @@ impl KinesisRecord<'_> {
     /// Appends its messages, without those up to an offset.
     fn unpack(self, offset: &str, messages: &mut VecDeque<FeedMessage>) -> Option<()> {
         let data = Bytes::from(eddyline_formats::base64(&self.data)?);
-        let millis = self.approximate_arrival_timestamp.map(|seconds| (seconds * 1000.0).round() as i64);
+        let millis =
+            self.approximate_arrival_timestamp.map(|seconds| (seconds * 1000.0).round() as i64);
         let mut push = |key: Bytes, value: Bytes, token: String| {
             let value = Some(value).filter(|value| !value.is_empty());
-            messages.push_back(FeedMessage { key: Some(key), value, millis, token: Some(token), ..FeedMessage::default() });
+            messages.push_back(FeedMessage {
+                key: Some(key),
+                value,
+                millis,
+                token: Some(token),
+                ..FeedMessage::default()
+            });
         };
         let Some(parts) = aggregation::unpack(&data) else {
             push(self.partition_key.into(), data, self.sequence_number);
             return Some(());
         };
-        let taken = offset.strip_prefix(&self.sequence_number).and_then(|rest| rest.strip_prefix(':')?.parse().ok());
+        let taken = offset
+            .strip_prefix(&self.sequence_number)
+            .and_then(|rest| rest.strip_prefix(':')?.parse().ok());
         for ([key, value], count) in parts.iter().zip(1..).skip(taken.unwrap_or(0)) {
-            push(data.slice_ref(key), data.slice_ref(value), format!("{}:{count}", self.sequence_number));
+            push(
+                data.slice_ref(key),
+                data.slice_ref(value),
+                format!("{}:{count}", self.sequence_number),
+            );
         }
         Some(())
     }
@@ -141,9 +170,15 @@ impl KinesisClient {
             let page = self.call("ListShards", request).await?.json();
             for shard in page["Shards"].as_array().ok_or_else(|| self.malformed())? {
                 let text = |name: &str| shard[name].as_str().map(str::to_owned);
-                all.extend(
-                    text("ShardId").map(|id| (id, ["ParentShardId", "AdjacentParentShardId"].into_iter().filter_map(text).collect())),
-                );
+                all.extend(text("ShardId").map(|id| {
+                    (
+                        id,
+                        ["ParentShardId", "AdjacentParentShardId"]
+                            .into_iter()
+                            .filter_map(text)
+                            .collect(),
+                    )
+                }));
             }
             let Value::String(token) = &page["NextToken"] else { return Ok(all) };
             request = json!({ "NextToken": token });
@@ -151,18 +186,34 @@ impl KinesisClient {
     }
 
     async fn iterator(&self, shard: &str, offset: &str) -> Result<Option<String>> {
-        let mut request = match (offset.strip_prefix('@').and_then(|millis| millis.parse::<f64>().ok()), offset.split_once(':')) {
+        let mut request = match (
+            offset.strip_prefix('@').and_then(|millis| millis.parse::<f64>().ok()),
+            offset.split_once(':'),
+        ) {
             _ if offset == START => json!({ "ShardIteratorType": "TRIM_HORIZON" }),
-            (Some(millis), _) => json!({ "ShardIteratorType": "AT_TIMESTAMP", "Timestamp": millis / 1000.0 }),
-            (_, Some((sequence, _))) => json!({ "ShardIteratorType": "AT_SEQUENCE_NUMBER", "StartingSequenceNumber": sequence }),
-            _ => json!({ "ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "StartingSequenceNumber": offset }),
+            (Some(millis), _) => {
+                json!({ "ShardIteratorType": "AT_TIMESTAMP", "Timestamp": millis / 1000.0 })
+            }
+            (_, Some((sequence, _))) => {
+                json!({ "ShardIteratorType": "AT_SEQUENCE_NUMBER", "StartingSequenceNumber": sequence })
+            }
+            _ => {
+                json!({ "ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "StartingSequenceNumber": offset })
+            }
         };
         request["ShardId"] = shard.into();
-        let found = Some(self.call("GetShardIterator", request).await?.json()).filter(Value::is_object).ok_or_else(|| self.malformed())?;
+        let found = Some(self.call("GetShardIterator", request).await?.json())
+            .filter(Value::is_object)
+            .ok_or_else(|| self.malformed())?;
         Ok(found["ShardIterator"].as_str().map(str::to_owned))
     }
 
-    async fn read(&self, shard: &str, offset: &str, mut known: Option<String>) -> Result<ShardRecords> {
+    async fn read(
+        &self,
+        shard: &str,
+        offset: &str,
+        mut known: Option<String>,
+    ) -> Result<ShardRecords> {
         let mut messages = VecDeque::new();
         let response = loop {
             let is_new = known.is_none();
@@ -175,11 +226,21 @@ impl KinesisClient {
                 response => break response?,
             }
         };
-        let found = str::from_utf8(&response.body).ok().and_then(|text| serde_json::from_str::<RecordsResponse<'_>>(text).ok());
+        let found = str::from_utf8(&response.body)
+            .ok()
+            .and_then(|text| serde_json::from_str::<RecordsResponse<'_>>(text).ok());
         let found = found.ok_or_else(|| self.malformed())?;
         messages.reserve(found.records.len());
-        found.records.into_iter().try_for_each(|record| record.unpack(offset, &mut messages)).ok_or_else(|| self.malformed())?;
-        Ok(ShardRecords { messages, iterator: found.next_shard_iterator, behind_ms: found.millis_behind_latest.unwrap_or(0).max(0) as u64 })
+        found
+            .records
+            .into_iter()
+            .try_for_each(|record| record.unpack(offset, &mut messages))
+            .ok_or_else(|| self.malformed())?;
+        Ok(ShardRecords {
+            messages,
+            iterator: found.next_shard_iterator,
+            behind_ms: found.millis_behind_latest.unwrap_or(0).max(0) as u64,
+        })
     }
 }
 
@@ -221,13 +282,19 @@ impl KinesisFeed {
         let asked_ms = clock::unix_millis();
         let summary = client.summary().await?;
         let listed = client.shards().await?;
-        let created_ms = (summary["StreamCreationTimestamp"].as_f64().unwrap_or(0.0) * 1000.0) as u64;
-        self.retention_ms = summary["RetentionPeriodHours"].as_u64().unwrap_or(24).saturating_mul(3_600_000);
+        let created_ms =
+            (summary["StreamCreationTimestamp"].as_f64().unwrap_or(0.0) * 1000.0) as u64;
+        self.retention_ms =
+            summary["RetentionPeriodHours"].as_u64().unwrap_or(24).saturating_mul(3_600_000);
         let mut batch = FeedBatch::of(&client.stream);
         let before = self.created_ms.replace(created_ms);
         if before != Some(created_ms) {
-            before.iter().for_each(|_| batch.note_gap("the stream was recreated: it is read from the start"));
-            batch.after.extend(std::mem::take(&mut self.shards).into_keys().map(|id| (id, GONE.to_owned())));
+            before.iter().for_each(|_| {
+                batch.note_gap("the stream was recreated: it is read from the start")
+            });
+            batch.after.extend(
+                std::mem::take(&mut self.shards).into_keys().map(|id| (id, GONE.to_owned())),
+            );
             batch.after.insert(CREATED_NOTE.to_owned(), created_ms.to_string());
         }
         // An iterator of the type LATEST could expire before its first record, so a time stands for it.
@@ -236,48 +303,83 @@ impl KinesisFeed {
             FeedStartup::Time(millis) if before.is_none() => (format!("@{millis}"), 0),
             _ => (START.to_owned(), 0),
         };
-        for (id, shard) in self.shards.iter_mut().filter(|(id, shard)| shard.offset != END && !listed.contains_key(*id)) {
-            batch.note_gap(format!("{id} has expired: its records after {} are no longer kept", shard.offset));
+        for (id, shard) in self
+            .shards
+            .iter_mut()
+            .filter(|(id, shard)| shard.offset != END && !listed.contains_key(*id))
+        {
+            batch.note_gap(format!(
+                "{id} has expired: its records after {} are no longer kept",
+                shard.offset
+            ));
             shard.offset = END.to_owned();
             batch.after.insert(id.clone(), END.to_owned());
         }
         for (id, parents) in listed {
             let new = || {
-                batch.after.extend([(time_note(&id), time.to_string()), (id.clone(), offset.clone())]);
+                batch
+                    .after
+                    .extend([(time_note(&id), time.to_string()), (id.clone(), offset.clone())]);
                 ShardState::new(&offset, time)
             };
             self.shards.entry(id.clone()).or_insert_with(new).parents = parents;
         }
         let gone = batch.after.iter().filter(|(_, offset)| *offset == GONE).map(|(id, _)| id);
-        batch.ended = self.shards.iter().filter(|(_, shard)| shard.offset == END).map(|(id, _)| id).chain(gone).cloned().collect();
+        batch.ended = self
+            .shards
+            .iter()
+            .filter(|(_, shard)| shard.offset == END)
+            .map(|(id, _)| id)
+            .chain(gone)
+            .cloned()
+            .collect();
         Ok(batch)
     }
 
-    fn take(&mut self, id: &str, ShardRecords { messages, iterator, behind_ms }: ShardRecords) -> FeedBatch {
+    fn take(
+        &mut self,
+        id: &str,
+        ShardRecords { messages, iterator, behind_ms }: ShardRecords,
+    ) -> FeedBatch {
         let mut batch = FeedBatch::of(id);
         let Some(shard) = self.shards.get_mut(id) else { return batch };
         let now = clock::unix_millis();
         // A reader that began at the oldest record is at the horizon without having lost any. A jump in time tells them apart.
         let horizon = now.saturating_sub(self.retention_ms);
-        let next = messages.front().and_then(|first| first.millis).map_or(now.saturating_sub(behind_ms), |millis| millis as u64);
-        if (1..horizon).contains(&shard.read_until_ms) && (shard.iterator.is_none() || next > shard.read_until_ms + 2 * QUIET_NOTE_MS) {
-            let [from, to] =
-                [shard.read_until_ms, horizon].map(|millis| chrono::DateTime::from_timestamp_millis(millis as i64).unwrap_or_default());
-            batch.note_gap(format!("records of {id} that arrived between {from} and {to} are no longer kept"));
+        let next = messages
+            .front()
+            .and_then(|first| first.millis)
+            .map_or(now.saturating_sub(behind_ms), |millis| millis as u64);
+        if (1..horizon).contains(&shard.read_until_ms)
+            && (shard.iterator.is_none() || next > shard.read_until_ms + 2 * QUIET_NOTE_MS)
+        {
+            let [from, to] = [shard.read_until_ms, horizon].map(|millis| {
+                chrono::DateTime::from_timestamp_millis(millis as i64).unwrap_or_default()
+            });
+            batch.note_gap(format!(
+                "records of {id} that arrived between {from} and {to} are no longer kept"
+            ));
         }
-        let reached = messages.back().and_then(|last| last.millis).map_or(next, |millis| millis as u64);
+        let reached =
+            messages.back().and_then(|last| last.millis).map_or(next, |millis| millis as u64);
         if !messages.is_empty() || reached > shard.read_until_ms + QUIET_NOTE_MS {
             shard.read_until_ms = reached;
             batch.after.insert(time_note(id), reached.to_string());
         }
-        messages.back().and_then(|last| last.token.as_ref()).into_iter().for_each(|token| shard.offset.clone_from(token));
+        messages
+            .back()
+            .and_then(|last| last.token.as_ref())
+            .into_iter()
+            .for_each(|token| shard.offset.clone_from(token));
         if iterator.is_none() {
             shard.offset = END.to_owned();
             batch.after.insert(id.to_owned(), END.to_owned());
         }
         // Kinesis gives the distance in whole seconds, so only an empty read ends a backlog for certain.
         shard.is_behind = behind_ms > 0 || shard.is_behind && !messages.is_empty();
-        shard.due = Some(clock::now() + if shard.is_behind { MIN_INTERVAL } else { self.spec.poll_interval });
+        shard.due = Some(
+            clock::now() + if shard.is_behind { MIN_INTERVAL } else { self.spec.poll_interval },
+        );
         shard.iterator = iterator;
         FeedBatch { messages, ..batch }
     }
@@ -285,15 +387,25 @@ impl KinesisFeed {
     /// The shard that is read next, and when.
     fn next_shard(&self) -> Option<(clock::Instant, String)> {
         let has_ended = |id: &String| self.shards.get(id).is_none_or(|shard| shard.offset == END);
-        let ready = self.shards.iter().filter(|(_, shard)| shard.offset != END && shard.parents.iter().all(has_ended));
-        ready.filter_map(|(id, shard)| Some((shard.due?, id))).min().map(|(due, id)| (due, id.clone()))
+        let ready = self
+            .shards
+            .iter()
+            .filter(|(_, shard)| shard.offset != END && shard.parents.iter().all(has_ended));
+        ready
+            .filter_map(|(id, shard)| Some((shard.due?, id)))
+            .min()
+            .map(|(due, id)| (due, id.clone()))
     }
 
     async fn send(&self, out: &FeedSender, mut batch: FeedBatch, began_ms: u64) -> Result<()> {
-        let behind =
-            self.shards.iter().filter(|(id, shard)| shard.is_behind && shard.offset != END || **id == batch.split && shard.offset == END);
-        batch.backlog =
-            behind.map(|(id, shard)| (id.clone(), if shard.read_until_ms == 0 { began_ms } else { shard.read_until_ms })).collect();
+        let behind = self.shards.iter().filter(|(id, shard)| {
+            shard.is_behind && shard.offset != END || **id == batch.split && shard.offset == END
+        });
+        batch.backlog = behind
+            .map(|(id, shard)| {
+                (id.clone(), if shard.read_until_ms == 0 { began_ms } else { shard.read_until_ms })
+            })
+            .collect();
         feed::send(out, batch).await
     }
 }
@@ -304,19 +416,34 @@ impl MessageFeed for KinesisFeed {
         let client = &self.spec.address.client()?;
         // Before the reader's start, so that an unread shard keeps it from being caught up.
         let began_ms = clock::unix_millis() - 1000;
-        self.shards.values_mut().for_each(|shard| (shard.iterator, shard.due) = (None, Some(clock::now())));
-        let mut reads: FuturesUnordered<BoxFuture<'_, Result<(String, ShardRecords)>>> = FuturesUnordered::new();
+        self.shards
+            .values_mut()
+            .for_each(|shard| (shard.iterator, shard.due) = (None, Some(clock::now())));
+        let mut reads: FuturesUnordered<BoxFuture<'_, Result<(String, ShardRecords)>>> =
+            FuturesUnordered::new();
         let mut list_at = clock::now();
-        let mut unreported = Some(self.shards.iter().map(|(id, shard)| (id.clone(), shard.offset.clone())).collect());
+        let mut unreported = Some(
+            self.shards.iter().map(|(id, shard)| (id.clone(), shard.offset.clone())).collect(),
+        );
         loop {
             let lists = clock::now() >= list_at;
             if lists && reads.is_empty() {
-                let listed = FeedBatch { before: unreported.take().unwrap_or_default(), ..self.list(client).await? };
+                let listed = FeedBatch {
+                    before: unreported.take().unwrap_or_default(),
+                    ..self.list(client).await?
+                };
                 self.send(out, listed, began_ms).await?;
-                list_at = clock::now() + if self.next_shard().is_some() { LIST_INTERVAL } else { self.spec.poll_interval };
+                list_at = clock::now()
+                    + if self.next_shard().is_some() {
+                        LIST_INTERVAL
+                    } else {
+                        self.spec.poll_interval
+                    };
                 continue;
             }
-            let next = self.next_shard().filter(|(due, _)| reads.len() < CONCURRENT_READS && *due < list_at);
+            let next = self
+                .next_shard()
+                .filter(|(due, _)| reads.len() < CONCURRENT_READS && *due < list_at);
             tokio::select! {
                 Some(read) = reads.next() => {
                     let (id, records) = read?;

@@ -32,21 +32,31 @@ fn mismatch(message: String) -> Error {
 
 /// Written as text, because a model generates the fields in the order of the schema and `serde_json` would sort them.
 fn object_schema(fields: &[(&str, String)]) -> String {
-    let properties = Vec::from_iter(fields.iter().map(|(name, schema)| format!("{}:{schema}", json!(name)))).join(",");
+    let properties =
+        Vec::from_iter(fields.iter().map(|(name, schema)| format!("{}:{schema}", json!(name))))
+            .join(",");
     let required = json!(Vec::from_iter(fields.iter().map(|(name, _)| name)));
-    format!(r#"{{"type":"object","properties":{{{properties}}},"required":{required},"additionalProperties":false}}"#)
+    format!(
+        r#"{{"type":"object","properties":{{{properties}}},"required":{required},"additionalProperties":false}}"#
+    )
 }
 
 /// The values of an object that has exactly these fields.
 fn members<'a>(value: Datum<'a>, names: &[&str]) -> Result<Vec<Datum<'a>>> {
     let kind = value.kind();
-    let Datum::Record(mut given) = value.expanded()? else { return Err(mismatch(format!("expected an object, not {kind}"))) };
+    let Datum::Record(mut given) = value.expanded()? else {
+        return Err(mismatch(format!("expected an object, not {kind}")));
+    };
     let mut take = |name: &&str| match given.iter().position(|(found, _)| found == name) {
         Some(at) => Ok(given.swap_remove(at).1),
         None => Err(mismatch(format!("field \"{name}\" is missing"))),
     };
     let values = names.iter().map(&mut take).collect::<Result<_>>()?;
-    if given.is_empty() { Ok(values) } else { Err(mismatch("an object has too many fields".into())) }
+    if given.is_empty() {
+        Ok(values)
+    } else {
+        Err(mismatch("an object has too many fields".into()))
+    }
 }
 
 impl AnswerShape {
@@ -57,7 +67,10 @@ impl AnswerShape {
                 .with_hint("Use text, boolean, a number, date, timestamp, uuid, an enum, or an array or composite type of these.")
         };
         let declared = column.declared.as_deref();
-        if let Some(labels) = declared.and_then(|declared| declared.labels.clone()).filter(|_| !matches!(of, SqlType::Array(_))) {
+        if let Some(labels) = declared
+            .and_then(|declared| declared.labels.clone())
+            .filter(|_| !matches!(of, SqlType::Array(_)))
+        {
             return Ok(AnswerShape::Label(labels));
         }
         Ok(match of {
@@ -67,13 +80,21 @@ impl AnswerShape {
             SqlType::Real | SqlType::Double | SqlType::Numeric(_) => AnswerShape::Number,
             SqlType::Text | SqlType::Varchar(None) => AnswerShape::Text(None),
             SqlType::Date => AnswerShape::Text(Some("date")),
-            SqlType::Timestamp(None) | SqlType::Timestamptz(None) => AnswerShape::Text(Some("date-time")),
+            SqlType::Timestamp(None) | SqlType::Timestamptz(None) => {
+                AnswerShape::Text(Some("date-time"))
+            }
             SqlType::Uuid => AnswerShape::Text(Some("uuid")),
             SqlType::Array(element) => AnswerShape::Array(Box::new(Self::new(column, element)?)),
             SqlType::Composite(_, fields) => {
                 let field = |(at, (name, of)): (usize, &(String, SqlType))| {
                     let plain = ColumnDef::new(name, of.storage()?);
-                    Ok((name.clone(), Self::new(declared.and_then(|declared| declared.fields.get(at)).unwrap_or(&plain), of)?))
+                    Ok((
+                        name.clone(),
+                        Self::new(
+                            declared.and_then(|declared| declared.fields.get(at)).unwrap_or(&plain),
+                            of,
+                        )?,
+                    ))
                 };
                 AnswerShape::Record(fields.iter().enumerate().map(field).collect::<Result<_>>()?)
             }
@@ -87,12 +108,20 @@ impl AnswerShape {
             AnswerShape::Integer => json!({ "type": "integer" }).to_string(),
             AnswerShape::Number => json!({ "type": "number" }).to_string(),
             AnswerShape::Text(None) => json!({ "type": "string" }).to_string(),
-            AnswerShape::Text(Some(format)) => json!({ "type": "string", "format": format }).to_string(),
+            AnswerShape::Text(Some(format)) => {
+                json!({ "type": "string", "format": format }).to_string()
+            }
             AnswerShape::Label(labels) => json!({ "type": "string", "enum": labels }).to_string(),
-            AnswerShape::Array(element) => format!(r#"{{"type":"array","items":{}}}"#, element.schema()),
+            AnswerShape::Array(element) => {
+                format!(r#"{{"type":"array","items":{}}}"#, element.schema())
+            }
             AnswerShape::Record(fields) => {
-                let nullable = |shape: &AnswerShape| format!(r#"{{"anyOf":[{},{{"type":"null"}}]}}"#, shape.schema());
-                object_schema(&Vec::from_iter(fields.iter().map(|(name, shape)| (name.as_str(), nullable(shape)))))
+                let nullable = |shape: &AnswerShape| {
+                    format!(r#"{{"anyOf":[{},{{"type":"null"}}]}}"#, shape.schema())
+                };
+                object_schema(&Vec::from_iter(
+                    fields.iter().map(|(name, shape)| (name.as_str(), nullable(shape))),
+                ))
             }
             AnswerShape::Wrapped(shape) => object_schema(&[(WRAPPER, shape.schema())]),
         }
@@ -106,26 +135,48 @@ impl AnswerShape {
             AnswerShape::Number => (matches!(value, Datum::Number(_)), "a number"),
             // The input functions would also read words such as `today`, and a number as a Unix time.
             AnswerShape::Text(Some("date" | "date-time")) => {
-                let is_iso = |text: &str| text.get(..10).is_some_and(|day| day.parse::<chrono::NaiveDate>().is_ok());
+                let is_iso = |text: &str| {
+                    text.get(..10).is_some_and(|day| day.parse::<chrono::NaiveDate>().is_ok())
+                };
                 (matches!(&value, Datum::Quoted(text) if is_iso(text)), "an ISO 8601 date")
             }
             AnswerShape::Text(_) => (matches!(value, Datum::Quoted(_)), "a string"),
-            AnswerShape::Label(labels) => {
-                (matches!(&value, Datum::Quoted(text) if labels.iter().any(|label| label == text)), "a label of the enum")
-            }
+            AnswerShape::Label(labels) => (
+                matches!(&value, Datum::Quoted(text) if labels.iter().any(|label| label == text)),
+                "a label of the enum",
+            ),
             AnswerShape::Array(element) => match value.clone().expanded()? {
-                Datum::List(items) => return items.into_iter().map(|item| element.checked(item)).collect::<Result<_>>().map(Datum::List),
+                Datum::List(items) => {
+                    return items
+                        .into_iter()
+                        .map(|item| element.checked(item))
+                        .collect::<Result<_>>()
+                        .map(Datum::List);
+                }
                 _ => (false, "an array"),
             },
             AnswerShape::Record(fields) => {
-                let values = members(value, &Vec::from_iter(fields.iter().map(|(name, _)| name.as_str())))?;
+                let values =
+                    members(value, &Vec::from_iter(fields.iter().map(|(name, _)| name.as_str())))?;
                 let field = |((name, shape), value): (&'a (String, AnswerShape), Datum<'a>)| {
                     let value = if value == Datum::Null { Ok(value) } else { shape.checked(value) };
-                    Ok((name.as_str().into(), value.map_err(|error| mismatch(format!("field \"{name}\": {}", error.message())))?))
+                    Ok((
+                        name.as_str().into(),
+                        value.map_err(|error| {
+                            mismatch(format!("field \"{name}\": {}", error.message()))
+                        })?,
+                    ))
                 };
-                return fields.iter().zip(values).map(field).collect::<Result<_>>().map(Datum::Record);
+                return fields
+                    .iter()
+                    .zip(values)
+                    .map(field)
+                    .collect::<Result<_>>()
+                    .map(Datum::Record);
             }
-            AnswerShape::Wrapped(shape) => return shape.checked(members(value, &[WRAPPER])?.remove(0)),
+            AnswerShape::Wrapped(shape) => {
+                return shape.checked(members(value, &[WRAPPER])?.remove(0));
+            }
         };
         if fits { Ok(value) } else { Err(mismatch(format!("expected {expected}"))) }
     }
@@ -151,14 +202,18 @@ impl AnswerType {
     /// That member of a request, as JSON.
     pub fn response_format(&self) -> Option<String> {
         let schema = self.shape.as_ref()?.schema();
-        Some(format!(r#"{{"type":"json_schema","json_schema":{{"name":"result","strict":true,"schema":{schema}}}}}"#))
+        Some(format!(
+            r#"{{"type":"json_schema","json_schema":{{"name":"result","strict":true,"schema":{schema}}}}}"#
+        ))
     }
 
     /// An answer as a column of one row, which is not NULL.
     pub fn value(&self, content: &str) -> Result<ArrayRef> {
         let mut column = DatumColumn::new(&self.column);
         match &self.shape {
-            Some(shape) => column.push(&shape.checked(Datum::parse_json(content).map_err(|_| mismatch("expected JSON".into()))?)?)?,
+            Some(shape) => column.push(&shape.checked(
+                Datum::parse_json(content).map_err(|_| mismatch("expected JSON".into()))?,
+            )?)?,
             None => column.push_text(content.as_bytes())?,
         }
         column.finish()

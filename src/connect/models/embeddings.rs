@@ -42,25 +42,33 @@ impl EmbeddingModel {
         let mut options = OptionReader::new(&spec.options);
         // Numbers are the default encoding everywhere, and some services refuse `encoding_format`.
         let mut endpoint = ModelEndpoint::parse(&mut options, "embeddings", redactor)?;
-        let dimensions = bounded(&mut options, "dimensions", vector::MAX_DIMENSIONS as u64)?.map(|length| length as usize);
+        let dimensions = bounded(&mut options, "dimensions", vector::MAX_DIMENSIONS as u64)?
+            .map(|length| length as usize);
         dimensions.into_iter().for_each(|length| endpoint.body["dimensions"] = length.into());
-        let batch_size = bounded(&mut options, "batch_size", MAX_BATCH)?.unwrap_or(DEFAULT_BATCH) as usize;
+        let batch_size =
+            bounded(&mut options, "batch_size", MAX_BATCH)?.unwrap_or(DEFAULT_BATCH) as usize;
         options.finish(spec.model_function())?;
         Ok(EmbeddingModel { endpoint, dimensions, batch_size })
     }
 
     fn vectors(&self, body: &[u8], count: usize) -> Result<Vec<Vec<f32>>> {
-        let EmbeddingResponse { mut data } =
-            serde_json::from_slice(body).map_err(|error| self.endpoint.unavailable(&format!("sends no embeddings: {error}")))?;
+        let EmbeddingResponse { mut data } = serde_json::from_slice(body)
+            .map_err(|error| self.endpoint.unavailable(&format!("sends no embeddings: {error}")))?;
         if data.len() != count {
-            return Err(self.endpoint.unavailable(&format!("sends {} embeddings for {count} texts", data.len())));
+            return Err(self
+                .endpoint
+                .unavailable(&format!("sends {} embeddings for {count} texts", data.len())));
         }
         data.sort_by_key(|item| item.index);
-        let length = self.dimensions.or(data.first().map(|first| first.embedding.len())).unwrap_or(0);
-        let checked = |Embedding { embedding, .. }| match vector::check(&embedding).and_then(|()| vector::check_length(&embedding, length))
+        let length =
+            self.dimensions.or(data.first().map(|first| first.embedding.len())).unwrap_or(0);
+        let checked = |Embedding { embedding, .. }| match vector::check(&embedding)
+            .and_then(|()| vector::check_length(&embedding, length))
         {
             Ok(()) => Ok(embedding),
-            Err(error) => Err(self.endpoint.unavailable(&format!("sends a wrong embedding: {}", error.message()))),
+            Err(error) => Err(self
+                .endpoint
+                .unavailable(&format!("sends a wrong embedding: {}", error.message()))),
         };
         data.into_iter().map(checked).collect()
     }
@@ -81,10 +89,15 @@ impl ExternalFunction for EmbeddingModel {
     }
 
     async fn call(&self, arguments: &[ArrayRef]) -> Result<CallOutcome> {
-        let texts = Vec::from_iter(arguments[0].as_string::<i32>().iter().map(Option::unwrap_or_default));
+        let texts =
+            Vec::from_iter(arguments[0].as_string::<i32>().iter().map(Option::unwrap_or_default));
         let mut body = self.endpoint.body.clone();
         body["input"] = json!(texts);
-        let read = |bytes: &[u8]| Ok(CallOutcome::Results(vector::column(self.vectors(bytes, texts.len())?.into_iter().map(Some))));
+        let read = |bytes: &[u8]| {
+            Ok(CallOutcome::Results(vector::column(
+                self.vectors(bytes, texts.len())?.into_iter().map(Some),
+            )))
+        };
         self.endpoint.post(body.to_string(), BYTES_PER_TEXT * texts.len(), read).await
     }
 }

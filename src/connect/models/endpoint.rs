@@ -39,20 +39,31 @@ fn client() -> Result<&'static reqwest::Client> {
 
 fn headers(options: &mut OptionReader<'_>) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
-    for (option, header, prefix) in
-        [("api_key", "authorization", "Bearer "), ("org_id", "openai-organization", ""), ("project_id", "openai-project", "")]
-    {
+    for (option, header, prefix) in [
+        ("api_key", "authorization", "Bearer "),
+        ("org_id", "openai-organization", ""),
+        ("project_id", "openai-project", ""),
+    ] {
         let Some(given) = options.text(option) else { continue };
         let value = HeaderValue::from_str(&format!("{prefix}{}", given.trim()));
-        headers.insert(header, value.map_err(|_| invalid(option, "...", "a value that an HTTP header can hold"))?);
+        headers.insert(
+            header,
+            value.map_err(|_| invalid(option, "...", "a value that an HTTP header can hold"))?,
+        );
     }
     Ok(headers)
 }
 
 /// An option from 1 to `most`, if it is set.
-pub(super) fn bounded(options: &mut OptionReader<'_>, name: &str, most: u64) -> Result<Option<u64>> {
+pub(super) fn bounded(
+    options: &mut OptionReader<'_>,
+    name: &str,
+    most: u64,
+) -> Result<Option<u64>> {
     match options.number(name, 1, 0)? {
-        number if number > most => Err(invalid(name, &number.to_string(), &format!("at most {most}"))),
+        number if number > most => {
+            Err(invalid(name, &number.to_string(), &format!("at most {most}")))
+        }
         number => Ok(Some(number).filter(|number| *number > 0)),
     }
 }
@@ -61,21 +72,29 @@ impl ModelEndpoint {
     /// `path` is relative to `api_base`.
     pub fn parse(options: &mut OptionReader<'_>, path: &str, redactor: Redactor) -> Result<Self> {
         let base = options.text("api_base").unwrap_or(DEFAULT_BASE);
-        let url = Url::parse(base).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
-        let mut url = url.ok_or_else(|| invalid("api_base", base, "a URL such as 'https://host/v1'"))?;
+        let url = Url::parse(base)
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
+        let mut url =
+            url.ok_or_else(|| invalid("api_base", base, "a URL such as 'https://host/v1'"))?;
         url.set_path(&format!("{}/{path}", url.path().trim_end_matches('/')));
         let rate = bounded(options, "requests_per_minute", u32::MAX.into())?;
         let interval = rate.map_or(Duration::ZERO, |count| Duration::from_secs(60) / count as u32);
         let mut body = json!({ "model": options.required("model", "the name of the model")? });
         options.text("user").into_iter().for_each(|user| body["user"] = user.into());
-        let (headers, timeout) = (headers(options)?, options.duration("timeout", Duration::from_secs(60))?);
+        let (headers, timeout) =
+            (headers(options)?, options.duration("timeout", Duration::from_secs(60))?);
         Ok(ModelEndpoint { url, headers, body, interval, timeout, redactor })
     }
 
     fn failure(&self, kind: ErrorKind, sqlstate: SqlState, why: &str) -> Error {
         let (scheme, host) = (self.url.scheme(), self.url.host_str().unwrap_or_default());
         let port = self.url.port().map(|port| format!(":{port}")).unwrap_or_default();
-        self.redactor.error(&Error::new(kind, sqlstate, format!("the endpoint {scheme}://{host}{port} {why}")))
+        self.redactor.error(&Error::new(
+            kind,
+            sqlstate,
+            format!("the endpoint {scheme}://{host}{port} {why}"),
+        ))
     }
 
     pub fn unavailable(&self, why: &str) -> Error {
@@ -91,13 +110,22 @@ impl ModelEndpoint {
     fn lost(&self, error: reqwest::Error) -> Result<CallOutcome> {
         // Some texts keep a model busy without end.
         let may_be_the_text = error.is_timeout() && !error.is_connect();
-        let error = self.unavailable(&format!("does not answer: {}", root_cause(&error.without_url())));
+        let error =
+            self.unavailable(&format!("does not answer: {}", root_cause(&error.without_url())));
         if may_be_the_text { Ok(CallOutcome::Failed(error)) } else { Err(error) }
     }
 
     /// Sends a request. `read` gets the body of a successful response.
-    pub async fn post(&self, body: String, max_bytes: usize, read: impl FnOnce(&[u8]) -> Result<CallOutcome>) -> Result<CallOutcome> {
-        let request = client()?.post(self.url.clone()).headers(self.headers.clone()).header("content-type", "application/json");
+    pub async fn post(
+        &self,
+        body: String,
+        max_bytes: usize,
+        read: impl FnOnce(&[u8]) -> Result<CallOutcome>,
+    ) -> Result<CallOutcome> {
+        let request = client()?
+            .post(self.url.clone())
+            .headers(self.headers.clone())
+            .header("content-type", "application/json");
         let mut response = match request.timeout(self.timeout).body(body).send().await {
             Ok(response) => response,
             Err(error) => return self.lost(error),
@@ -115,16 +143,25 @@ impl ModelEndpoint {
     }
 
     fn error_outcome(&self, response: &reqwest::Response, body: &[u8]) -> Result<CallOutcome> {
-        let explained = serde_json::from_slice::<Value>(body).ok().and_then(|body| Some(body["error"]["message"].as_str()?.to_owned()));
+        let explained = serde_json::from_slice::<Value>(body)
+            .ok()
+            .and_then(|body| Some(body["error"]["message"].as_str()?.to_owned()));
         let said = explained.unwrap_or_else(|| String::from_utf8_lossy(body).into_owned());
         let why = format!("answers {}: {}", response.status(), self.quoted(&said));
-        let rejected = || Ok(CallOutcome::Rejected(self.failure(ErrorKind::User, SqlState::DATA_EXCEPTION, &why)));
-        let pause = response.headers().get("retry-after").and_then(|value| retry_after(value.to_str().ok()?, clock::unix_millis()));
+        let rejected = || {
+            Ok(CallOutcome::Rejected(self.failure(ErrorKind::User, SqlState::DATA_EXCEPTION, &why)))
+        };
+        let pause = response
+            .headers()
+            .get("retry-after")
+            .and_then(|value| retry_after(value.to_str().ok()?, clock::unix_millis()));
         match (response.status().as_u16(), pause) {
             (400 | 413 | 422, _) => rejected(),
             // OpenAI's answer to a request that alone exceeds the tokens of a minute.
             (429, _) if said.contains("Request too large") => rejected(),
-            (_, Some(pause)) => Ok(CallOutcome::RetryAfter(pause.min(LONGEST_PAUSE), self.unavailable(&why))),
+            (_, Some(pause)) => {
+                Ok(CallOutcome::RetryAfter(pause.min(LONGEST_PAUSE), self.unavailable(&why)))
+            }
             // How Ollama, llama.cpp and TEI answer a text that their model cannot take, and a proxy one that takes too long.
             (424 | 500 | 504, None) => Ok(CallOutcome::Failed(self.unavailable(&why))),
             (_, None) => Err(self.unavailable(&why)),

@@ -15,10 +15,17 @@ use eddyline_types::Result;
 use std::sync::Arc;
 
 /// Validates the options of a model call without connecting. `revealed` is `declared` with its secrets decrypted.
-pub fn open_model(declared: &ConnectorSpec, revealed: &ConnectorSpec) -> Result<Arc<dyn ExternalFunction>> {
+pub fn open_model(
+    declared: &ConnectorSpec,
+    revealed: &ConnectorSpec,
+) -> Result<Arc<dyn ExternalFunction>> {
     let redactor = Redactor::new(declared, revealed);
     Ok(match revealed.chat_result() {
-        Some(result) => Arc::new(redactor.result(chat::ChatModel::parse(revealed, result, redactor.clone()))?),
-        None => Arc::new(redactor.result(embeddings::EmbeddingModel::parse(revealed, redactor.clone()))?),
+        Some(result) => {
+            Arc::new(redactor.result(chat::ChatModel::parse(revealed, result, redactor.clone()))?)
+        }
+        None => Arc::new(
+            redactor.result(embeddings::EmbeddingModel::parse(revealed, redactor.clone()))?,
+        ),
     })
 }

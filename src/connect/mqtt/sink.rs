@@ -2,7 +2,10 @@
 
 use super::{MqttClient, MqttLogin, is_string, probe_name};
 use crate::options::{OptionReader, invalid, refused};
-use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options, rejection};
+use crate::sink::{
+    SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options,
+    rejection,
+};
 use crate::sink_format::{SinkFormat, check_size, encode_values};
 use arrow::array::Array;
 use async_trait::async_trait;
@@ -36,13 +39,19 @@ impl MqttSinkSpec {
         let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
         // An empty message on a row's own topic can stand for its deletion.
-        let is_keyed = options.text("topic.field").is_some_and(|column| Some(column) == options.text("primary_key"));
+        let is_keyed = options
+            .text("topic.field")
+            .is_some_and(|column| Some(column) == options.text("primary_key"));
         let parsed = MqttSinkSpec {
             login: MqttLogin::parse(&mut options)?,
             topic: options.text("topic").map(str::to_owned),
             topic_column: options.column("topic.field", spec)?,
             retains: options.flag("retain", false)?,
-            format: if is_keyed { SinkFormat::parse(spec)? } else { SinkFormat::parse_keyless(spec)? },
+            format: if is_keyed {
+                SinkFormat::parse(spec)?
+            } else {
+                SinkFormat::parse_keyless(spec)?
+            },
         };
         if parsed.topic_column.is_none() || parsed.format.schemas.registry.is_some() {
             options.required("topic", "the topic to publish to")?;
@@ -60,8 +69,12 @@ impl MqttSinkSpec {
             if self.retains && limits.retain_available == Some(0) {
                 return Err(refused("the broker does not support retain = 'true'"));
             }
-            self.login.inflight = self.login.inflight.min(limits.receive_max.unwrap_or(u16::MAX)).max(1);
-            self.login.max_packet_bytes = self.login.max_packet_bytes.min(limits.max_packet_size.unwrap_or(u32::MAX) as usize);
+            self.login.inflight =
+                self.login.inflight.min(limits.receive_max.unwrap_or(u16::MAX)).max(1);
+            self.login.max_packet_bytes = self
+                .login
+                .max_packet_bytes
+                .min(limits.max_packet_size.unwrap_or(u32::MAX) as usize);
         }
         Ok(client)
     }
@@ -87,15 +100,26 @@ pub(crate) struct MqttWriter {
 impl MqttWriter {
     pub async fn open(sink: SinkWriterParams) -> Result<Self> {
         let mut spec = MqttSinkSpec::parse(&sink.spec)?;
-        Ok(MqttWriter { encoder: spec.encoder(&sink.name).await?, client: spec.connect(&sink.name).await?, spec, used_at: clock::now() })
+        Ok(MqttWriter {
+            encoder: spec.encoder(&sink.name).await?,
+            client: spec.connect(&sink.name).await?,
+            spec,
+            used_at: clock::now(),
+        })
     }
 
     fn packets(&self, changes: &SinkChanges) -> Result<(Vec<Packet>, Vec<(usize, Error)>)> {
-        let topics = self.spec.topic_column.map(|at| changes.rows.column(at)).map(|column| (column, TextColumn::new(column)));
+        let topics = self
+            .spec
+            .topic_column
+            .map(|at| changes.rows.column(at))
+            .map(|column| (column, TextColumn::new(column)));
         let mut packets = Vec::new();
         let rejected = encode_values(&self.encoder, changes, &mut |row, value| {
             let topic = match topics.as_ref().filter(|(column, _)| column.is_valid(row)) {
-                Some((_, texts)) => Some(texts.text(row)).filter(|topic| is_topic(topic) && !topic.starts_with('$')),
+                Some((_, texts)) => {
+                    Some(texts.text(row)).filter(|topic| is_topic(topic) && !topic.starts_with('$'))
+                }
                 None => self.spec.topic.clone(),
             };
             let topic = topic
@@ -105,7 +129,8 @@ impl MqttWriter {
                 retain: self.spec.retains,
                 ..Publish::new(topic, self.spec.login.qos, value.to_vec(), None)
             };
-            check_size(message.size(), self.spec.login.max_packet_bytes).map(|()| packets.push(Packet::Publish(message)))
+            check_size(message.size(), self.spec.login.max_packet_bytes)
+                .map(|()| packets.push(Packet::Publish(message)))
         })?;
         Ok((packets, rejected))
     }
@@ -131,21 +156,33 @@ impl SinkWriter for MqttWriter {
             return Ok(SinkWriteOutcome::rejecting(rejected));
         }
         if self.spec.login.qos == QoS::AtMostOnce {
-            packets.iter().chain([&Packet::PingReq(PingReq)]).try_for_each(|packet| self.client.queue(packet))?;
+            packets
+                .iter()
+                .chain([&Packet::PingReq(PingReq)])
+                .try_for_each(|packet| self.client.queue(packet))?;
             return self.client.next().await.map(|_| SinkWriteOutcome::All);
         }
         let mut unsent = packets.iter();
-        unsent.by_ref().take(self.spec.login.inflight.into()).try_for_each(|packet| self.client.queue(packet))?;
+        unsent
+            .by_ref()
+            .take(self.spec.login.inflight.into())
+            .try_for_each(|packet| self.client.queue(packet))?;
         for _ in 0..packets.len() {
-            let Packet::PubAck(answer) = self.client.next().await? else { return Err(self.client.error("a message is not acknowledged")) };
+            let Packet::PubAck(answer) = self.client.next().await? else {
+                return Err(self.client.error("a message is not acknowledged"));
+            };
             let reason = || format!("the broker refuses the message: {:?}", answer.reason);
-            let row = usize::from(answer.pkid).checked_sub(1).filter(|row| *row < changes.kinds.len());
+            let row =
+                usize::from(answer.pkid).checked_sub(1).filter(|row| *row < changes.kinds.len());
             match (answer.reason, row) {
                 (PubAckReason::Success | PubAckReason::NoMatchingSubscribers, _) => {}
-                (PubAckReason::TopicNameInvalid | PubAckReason::PayloadFormatInvalid, Some(row)) => {
+                (
+                    PubAckReason::TopicNameInvalid | PubAckReason::PayloadFormatInvalid,
+                    Some(row),
+                ) => rejected.push((row, rejection(reason()))),
+                (PubAckReason::NotAuthorized, Some(row)) if self.spec.topic_column.is_some() => {
                     rejected.push((row, rejection(reason())))
                 }
-                (PubAckReason::NotAuthorized, Some(row)) if self.spec.topic_column.is_some() => rejected.push((row, rejection(reason()))),
                 _ => return Err(self.client.error(reason())),
             }
             unsent.next().into_iter().try_for_each(|packet| self.client.queue(packet))?;

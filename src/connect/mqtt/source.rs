@@ -1,7 +1,9 @@
 //! The MQTT source. The broker keeps its session, and gets each acknowledgement after the checkpoint. The offset counts messages.
 
 use super::{MqttClient, MqttLogin, is_string, probe_name};
-use crate::feed::{self, FeedBatch, FeedMessage, FeedSender, MessageFeed, PendingAcks, stored_number};
+use crate::feed::{
+    self, FeedBatch, FeedMessage, FeedSender, MessageFeed, PendingAcks, stored_number,
+};
 use crate::message_rows::MessageColumns;
 use crate::options::{OptionReader, invalid};
 use crate::sink_format::check_size;
@@ -10,7 +12,9 @@ use async_trait::async_trait;
 use eddyline_env::clock;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result};
-use rumqttc::v5::mqttbytes::v5::{Filter, Packet, PingReq, Publish, RetainForwardRule, SubAck, Subscribe, SubscribeReasonCode};
+use rumqttc::v5::mqttbytes::v5::{
+    Filter, Packet, PingReq, Publish, RetainForwardRule, SubAck, Subscribe, SubscribeReasonCode,
+};
 use rumqttc::v5::mqttbytes::{QoS, valid_filter};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -35,29 +39,46 @@ impl MqttSourceSpec {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let mut options = OptionReader::new(&spec.options);
         let wanted = "topic filters such as 'sensors/+/temperature,alarms/#'";
-        let expiry = options.duration("session_expiry", Duration::from_secs(7 * 86_400))?.as_secs().clamp(1, u32::MAX.into());
+        let expiry = options
+            .duration("session_expiry", Duration::from_secs(7 * 86_400))?
+            .as_secs()
+            .clamp(1, u32::MAX.into());
         let parsed = MqttSourceSpec {
             login: MqttLogin::parse(&mut options)?,
-            filters: options.required("topic", wanted)?.split(',').map(|filter| filter.trim().to_owned()).collect(),
+            filters: options
+                .required("topic", wanted)?
+                .split(',')
+                .map(|filter| filter.trim().to_owned())
+                .collect(),
             expiry_seconds: if options.flag("clean_start", false)? { 0 } else { expiry as u32 },
             columns: MessageColumns::parse(spec, &mut options, &["key", "partition", "subject"])?,
         };
-        if let Some(filter) = parsed.filters.iter().find(|filter| !is_string(filter) || !valid_filter(filter)) {
+        if let Some(filter) =
+            parsed.filters.iter().find(|filter| !is_string(filter) || !valid_filter(filter))
+        {
             return Err(invalid("topic", filter, wanted));
         }
         options.finish("connector \"mqtt\"").map(|()| parsed)
     }
 
     fn subscription(&self, retained: &RetainForwardRule) -> Packet {
-        let filters = self.filters.iter().map(|path| Filter { retain_forward_rule: retained.clone(), ..Filter::new(path, self.login.qos) });
+        let filters = self.filters.iter().map(|path| Filter {
+            retain_forward_rule: retained.clone(),
+            ..Filter::new(path, self.login.qos)
+        });
         Packet::Subscribe(Subscribe { pkid: 1, ..Subscribe::new_many(filters, None) })
     }
 
     fn check_granted(&self, client: &MqttClient, answer: &SubAck) -> Result<()> {
-        match self.filters.iter().zip(&answer.return_codes).find(|(_, code)| **code != SubscribeReasonCode::Success(self.login.qos)) {
-            Some((filter, code)) => {
-                Err(client.error(format_args!("the subscription to \"{filter}\" is not granted as requested: {code:?}")))
-            }
+        match self
+            .filters
+            .iter()
+            .zip(&answer.return_codes)
+            .find(|(_, code)| **code != SubscribeReasonCode::Success(self.login.qos))
+        {
+            Some((filter, code)) => Err(client.error(format_args!(
+                "the subscription to \"{filter}\" is not granted as requested: {code:?}"
+            ))),
             None => Ok(()),
         }
     }
@@ -68,7 +89,8 @@ pub(crate) async fn check_connection(source: ConnectorSpec) -> Result<()> {
     spec.columns.check_schema(&source).await?;
     // A broker may allow only the given client ID, whose session must survive the check.
     let is_own = spec.login.client_id.is_some();
-    let (mut client, _) = spec.login.connect(&probe_name(), if is_own { spec.expiry_seconds } else { 0 }).await?;
+    let (mut client, _) =
+        spec.login.connect(&probe_name(), if is_own { spec.expiry_seconds } else { 0 }).await?;
     // A member of a shared subscription would take messages from the others.
     if is_own || spec.filters.iter().any(|filter| filter.starts_with("$share/")) {
         return Ok(());
@@ -114,7 +136,11 @@ struct MqttFeed {
 
 impl MqttFeed {
     /// A message that is flagged as a duplicate may never have arrived, and is kept.
-    fn take(&mut self, Publish { qos, pkid, topic, payload, properties, .. }: Publish, millis: i64) {
+    fn take(
+        &mut self,
+        Publish { qos, pkid, topic, payload, properties, .. }: Publish,
+        millis: i64,
+    ) {
         let sequence = *self.count.insert(self.count.unwrap_or(0) + 1);
         if qos != QoS::AtMostOnce {
             // PUBACK in its short form.
@@ -122,8 +148,15 @@ impl MqttFeed {
         }
         self.bytes += topic.len() + payload.len() + 16;
         if let Err(error) = check_size(payload.len(), self.spec.login.max_packet_bytes) {
-            let position = serde_json::json!({ "topic": String::from_utf8_lossy(&topic), "offset": sequence });
-            return self.batch.errors.push(error_at(&position, "decode", &error.with_hint("Raise max_packet_size."), None, Some(&payload)));
+            let position =
+                serde_json::json!({ "topic": String::from_utf8_lossy(&topic), "offset": sequence });
+            return self.batch.errors.push(error_at(
+                &position,
+                "decode",
+                &error.with_hint("Raise max_packet_size."),
+                None,
+                Some(&payload),
+            ));
         }
         let headers = properties.map(|properties| properties.user_properties).unwrap_or_default();
         // An empty message clears a retained one.
@@ -168,7 +201,8 @@ impl MqttFeed {
 #[async_trait]
 impl MessageFeed for MqttFeed {
     async fn run(&mut self, out: &FeedSender) -> Result<Infallible> {
-        let (mut client, accepted) = self.spec.login.connect(&self.name, self.spec.expiry_seconds).await?;
+        let (mut client, accepted) =
+            self.spec.login.connect(&self.name, self.spec.expiry_seconds).await?;
         // Packet IDs may belong to other messages by now.
         self.pending.clear();
         self.acks.clear();

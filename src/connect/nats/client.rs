@@ -27,26 +27,37 @@ pub(super) struct NatsMessage {
 }
 
 pub(super) fn number(digits: &[u8]) -> Option<u64> {
-    digits.iter().try_fold(0_u64, |value, digit| value.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into()))
+    digits.iter().try_fold(0_u64, |value, digit| {
+        value.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
+    })
 }
 
 impl NatsMessage {
     /// Such as `404 No Messages`.
     pub fn status(&self) -> &str {
-        str::from_utf8(&self.headers).ok().and_then(|headers| headers.lines().next()?.strip_prefix("NATS/1.0 ")).unwrap_or_default()
+        str::from_utf8(&self.headers)
+            .ok()
+            .and_then(|headers| headers.lines().next()?.strip_prefix("NATS/1.0 "))
+            .unwrap_or_default()
     }
 
     pub fn header_pairs(&self) -> Vec<(String, String)> {
         if self.headers.is_empty() {
             return Vec::new();
         }
-        let pair = |line: &str| line.split_once(':').map(|(name, value)| (name.to_owned(), value.trim().to_owned()));
+        let pair = |line: &str| {
+            line.split_once(':').map(|(name, value)| (name.to_owned(), value.trim().to_owned()))
+        };
         String::from_utf8_lossy(&self.headers).lines().skip(1).filter_map(pair).collect()
     }
 
     /// The request that it answers. A stream's message has a reply subject, and answers none.
     pub fn request_number(&self) -> Option<u64> {
-        self.subject.rsplit(|byte| *byte == b'.').next().filter(|_| self.reply.is_empty()).and_then(number)
+        self.subject
+            .rsplit(|byte| *byte == b'.')
+            .next()
+            .filter(|_| self.reply.is_empty())
+            .and_then(number)
     }
 }
 
@@ -80,16 +91,30 @@ impl NatsClient {
 
     async fn log_in(login: &NatsLogin, server: &reqwest::Url, name: &str) -> Result<Self> {
         let failed = |error: std::io::Error| unavailable(name, error);
-        let mut socket = TcpStream::connect((host_of(server), server.port().unwrap_or(4222))).await.map_err(failed)?;
+        let mut socket = TcpStream::connect((host_of(server), server.port().unwrap_or(4222)))
+            .await
+            .map_err(failed)?;
         let mut line = Vec::new();
-        BufReader::new(&mut socket).take(MAX_LINE_BYTES as u64).read_until(b'\n', &mut line).await.map_err(failed)?;
-        let info = line.strip_prefix(b"INFO ").and_then(|json| serde_json::from_slice::<Value>(json).ok());
-        let info = info.ok_or_else(|| unavailable(name, if line.is_empty() { "the connection was closed" } else { FOREIGN }))?;
-        let has_tls = server.scheme() == "tls" || info["tls_required"] == true || login.certificates != TlsCertificates::default();
+        BufReader::new(&mut socket)
+            .take(MAX_LINE_BYTES as u64)
+            .read_until(b'\n', &mut line)
+            .await
+            .map_err(failed)?;
+        let info =
+            line.strip_prefix(b"INFO ").and_then(|json| serde_json::from_slice::<Value>(json).ok());
+        let info = info.ok_or_else(|| {
+            unavailable(name, if line.is_empty() { "the connection was closed" } else { FOREIGN })
+        })?;
+        let has_tls = server.scheme() == "tls"
+            || info["tls_required"] == true
+            || login.certificates != TlsCertificates::default();
         let mode = if has_tls { TlsMode::VerifyFull } else { TlsMode::Disabled };
         let mut client = NatsClient {
-            socket: BufferedSocket::new(login.certificates.secure(mode, host_of(server), socket).await.map_err(failed)?),
-            max_payload: info["max_payload"].as_u64().unwrap_or(1 << 20).min(MAX_MESSAGE_BYTES) as usize,
+            socket: BufferedSocket::new(
+                login.certificates.secure(mode, host_of(server), socket).await.map_err(failed)?,
+            ),
+            max_payload: info["max_payload"].as_u64().unwrap_or(1 << 20).min(MAX_MESSAGE_BYTES)
+                as usize,
             name: name.to_owned(),
             inbox: format!("_INBOX.{:016x}", random::next_u64()),
             late_deliveries: Vec::new(),
@@ -98,7 +123,9 @@ impl NatsClient {
             is_accepted: false,
         };
         let options = login.connect_options(server, info["nonce"].as_str().unwrap_or_default());
-        client.socket.output.extend_from_slice(format!("CONNECT {options}\r\nSUB {}.* 1\r\nPING\r\n", client.inbox).as_bytes());
+        client.socket.output.extend_from_slice(
+            format!("CONNECT {options}\r\nSUB {}.* 1\r\nPING\r\n", client.inbox).as_bytes(),
+        );
         while !client.is_accepted {
             client.socket.exchange(true).await.map_err(failed)?;
             client.buffered()?;
@@ -117,7 +144,11 @@ impl NatsClient {
         // Writing to memory cannot fail.
         let _ = match headers.len() {
             0 => write!(output, "PUB {subject} {inbox}.{requests} {}\r\n", payload.len()),
-            length => write!(output, "HPUB {subject} {inbox}.{requests} {length} {}\r\n{headers}", length + payload.len()),
+            length => write!(
+                output,
+                "HPUB {subject} {inbox}.{requests} {length} {}\r\n{headers}",
+                length + payload.len()
+            ),
         };
         output.extend_from_slice(payload);
         output.extend_from_slice(b"\r\n");
@@ -142,7 +173,8 @@ impl NatsClient {
                 return Ok(message);
             }
             let read = clock::timeout(self.timeout, self.socket.exchange(true)).await;
-            read.ok_or_else(|| self.error("timeout while waiting for a reply"))?.map_err(|error| self.error(error))?;
+            read.ok_or_else(|| self.error("timeout while waiting for a reply"))?
+                .map_err(|error| self.error(error))?;
         }
     }
 
@@ -150,10 +182,16 @@ impl NatsClient {
     fn buffered(&mut self) -> Result<Option<NatsMessage>> {
         while let Some(end) = memchr::memchr(b'\n', &self.socket.input) {
             match self.socket.input[..end].trim_ascii_end() {
-                [b'M' | b'H', ..] => return self.message(end + 1).ok_or_else(|| self.error(FOREIGN)),
+                [b'M' | b'H', ..] => {
+                    return self.message(end + 1).ok_or_else(|| self.error(FOREIGN));
+                }
                 b"PING" => self.socket.output.extend_from_slice(b"PONG\r\n"),
                 b"PONG" => self.is_accepted = true,
-                [b'-', b'E', b'R', b'R', reason @ ..] => return Err(self.error(String::from_utf8_lossy(reason).trim_matches([' ', '\'']))),
+                [b'-', b'E', b'R', b'R', reason @ ..] => {
+                    return Err(
+                        self.error(String::from_utf8_lossy(reason).trim_matches([' ', '\'']))
+                    );
+                }
                 _ => {}
             }
             self.socket.input.advance(end + 1);
@@ -170,14 +208,16 @@ impl NatsClient {
             .map(|end| std::mem::replace(&mut start, end + 1)..end)
             .filter(|word| !word.is_empty());
         let subject = words.nth(1)?;
-        let (reply, header_bytes, total) = match (line[0], words.nth(1)?, words.next(), words.next()) {
-            (b'H', reply, Some(headers), Some(total)) => (reply, headers, total),
-            (b'H', headers, Some(total), None) => (0..0, headers, total),
-            (_, reply, Some(total), _) => (reply, 0..0, total),
-            (_, total, None, _) => (0..0, 0..0, total),
-        };
+        let (reply, header_bytes, total) =
+            match (line[0], words.nth(1)?, words.next(), words.next()) {
+                (b'H', reply, Some(headers), Some(total)) => (reply, headers, total),
+                (b'H', headers, Some(total), None) => (0..0, headers, total),
+                (_, reply, Some(total), _) => (reply, 0..0, total),
+                (_, total, None, _) => (0..0, 0..0, total),
+            };
         let total = number(&line[total]).filter(|total| *total <= MAX_MESSAGE_BYTES)?;
-        let body = line_bytes + number(&line[header_bytes]).filter(|bytes| *bytes <= total)? as usize;
+        let body =
+            line_bytes + number(&line[header_bytes]).filter(|bytes| *bytes <= total)? as usize;
         let end = line_bytes + total as usize;
         Some((self.socket.input.len() >= end + 2).then(|| {
             let all = self.socket.input.split_to(end + 2).freeze();

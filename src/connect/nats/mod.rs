@@ -21,8 +21,11 @@ fn name_option(options: &mut OptionReader<'_>, option: &str) -> Result<Option<St
 }
 
 fn is_subject(subject: &str, has_wildcards: bool) -> bool {
-    let is_token = |token: &str| !token.is_empty() && (has_wildcards || !matches!(token, "*" | ">"));
-    subject.len() < 1024 && subject.split('.').all(is_token) && !subject.contains(|c: char| c.is_whitespace() || c.is_control())
+    let is_token =
+        |token: &str| !token.is_empty() && (has_wildcards || !matches!(token, "*" | ">"));
+    subject.len() < 1024
+        && subject.split('.').all(is_token)
+        && !subject.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
 /// Whether some subject matches both patterns.
@@ -52,8 +55,11 @@ fn covers(outer: &str, inner: &str) -> bool {
 /// The subjects of a stream's messages. `None` if it also gets messages in other ways.
 fn stored_subjects(info: &Value) -> Option<Vec<&str>> {
     let config = &info["config"];
-    let has_others = ["sources", "mirror", "subject_transform"].iter().any(|name| !config[name].is_null());
-    (!has_others).then(|| config["subjects"].as_array().into_iter().flatten().filter_map(Value::as_str).collect())
+    let has_others =
+        ["sources", "mirror", "subject_transform"].iter().any(|name| !config[name].is_null());
+    (!has_others).then(|| {
+        config["subjects"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+    })
 }
 
 impl NatsClient {
@@ -61,7 +67,8 @@ impl NatsClient {
     async fn api(&mut self, operation: &str, body: Value) -> Result<Option<Value>> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let reply = self.request(&format!("$JS.API.{operation}"), body.as_bytes()).await?;
-        let found: Value = serde_json::from_slice(&reply.payload).map_err(|_| self.error("JetStream is not enabled, or not ready"))?;
+        let found: Value = serde_json::from_slice(&reply.payload)
+            .map_err(|_| self.error("JetStream is not enabled, or not ready"))?;
         match found["error"]["code"].as_u64() {
             None => Ok(Some(found)),
             Some(404) => Ok(None),
@@ -70,18 +77,33 @@ impl NatsClient {
     }
 
     async fn stream_info(&mut self, stream: &str) -> Result<Value> {
-        self.api(&format!("STREAM.INFO.{stream}"), Value::Null).await?.ok_or_else(|| missing_stream(stream))
+        self.api(&format!("STREAM.INFO.{stream}"), Value::Null)
+            .await?
+            .ok_or_else(|| missing_stream(stream))
     }
 
     /// Checks that a stream stores some subjects.
-    async fn check_stream(&mut self, stream: &str, subjects: &[String], creates: bool) -> Result<Value> {
+    async fn check_stream(
+        &mut self,
+        stream: &str,
+        subjects: &[String],
+        creates: bool,
+    ) -> Result<Value> {
         if creates && self.api(&format!("STREAM.INFO.{stream}"), Value::Null).await?.is_none() {
-            self.api(&format!("STREAM.CREATE.{stream}"), json!({ "name": stream, "subjects": subjects, "storage": "file" })).await?;
+            self.api(
+                &format!("STREAM.CREATE.{stream}"),
+                json!({ "name": stream, "subjects": subjects, "storage": "file" }),
+            )
+            .await?;
         }
         let info = self.stream_info(stream).await?;
         let Some(stored) = stored_subjects(&info) else { return Ok(info) };
         match subjects.iter().find(|subject| !stored.iter().any(|own| overlap(own, subject))) {
-            Some(subject) => Err(invalid("subject", subject, &format!("a subject of stream \"{stream}\": {}", stored.join(", ")))),
+            Some(subject) => Err(invalid(
+                "subject",
+                subject,
+                &format!("a subject of stream \"{stream}\": {}", stored.join(", ")),
+            )),
             None => Ok(info),
         }
     }

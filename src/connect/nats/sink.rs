@@ -4,7 +4,10 @@ use super::client::NatsClient;
 use super::login::NatsLogin;
 use super::{is_subject, name_option};
 use crate::options::{OptionReader, invalid};
-use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options, rejection};
+use crate::sink::{
+    SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options,
+    rejection,
+};
 use crate::sink_format::{SinkFormat, check_size, encode_values, json_keys};
 use async_trait::async_trait;
 use eddyline_env::clock;
@@ -42,7 +45,11 @@ impl NatsSinkSpec {
             format: SinkFormat::parse_keyless(spec)?,
         };
         if !is_subject(&parsed.subject, false) || parsed.subject.starts_with("$JS.") {
-            return Err(invalid("subject", &parsed.subject, "one subject of a stream, without wildcards"));
+            return Err(invalid(
+                "subject",
+                &parsed.subject,
+                "one subject of a stream, without wildcards",
+            ));
         }
         if parsed.creates_stream {
             options.required("stream", "the name of the stream to create")?;
@@ -55,13 +62,22 @@ impl NatsSinkSpec {
         let mut client = NatsClient::connect(&self.login).await?;
         let mut stream = self.stream.clone();
         if stream.is_none() {
-            let found = client.api("STREAM.NAMES", json!({ "subject": self.subject })).await?.unwrap_or_default();
+            let found = client
+                .api("STREAM.NAMES", json!({ "subject": self.subject }))
+                .await?
+                .unwrap_or_default();
             stream = found["streams"][0].as_str().map(str::to_owned);
         }
-        let stream =
-            stream.ok_or_else(|| Error::user(SqlState::UNDEFINED_OBJECT, format!("no stream stores subject \"{}\"", self.subject)))?;
-        let info = client.check_stream(&stream, std::slice::from_ref(&self.subject), creates).await?;
-        let limit = info["config"]["max_msg_size"].as_u64().filter(|limit| *limit > 0).unwrap_or(u64::MAX);
+        let stream = stream.ok_or_else(|| {
+            Error::user(
+                SqlState::UNDEFINED_OBJECT,
+                format!("no stream stores subject \"{}\"", self.subject),
+            )
+        })?;
+        let info =
+            client.check_stream(&stream, std::slice::from_ref(&self.subject), creates).await?;
+        let limit =
+            info["config"]["max_msg_size"].as_u64().filter(|limit| *limit > 0).unwrap_or(u64::MAX);
         client.max_payload = client.max_payload.min(limit as usize);
         Ok((client, stream))
     }
@@ -85,7 +101,13 @@ impl NatsWriter {
     pub async fn open(sink: SinkWriterParams) -> Result<Self> {
         let spec = NatsSinkSpec::parse(&sink.spec)?;
         let (client, stream) = spec.connect(false).await?;
-        Ok(NatsWriter { encoder: spec.format.encoder(&stream, &[], &sink.name).await?, spec, sink, client, used_at: clock::now() })
+        Ok(NatsWriter {
+            encoder: spec.format.encoder(&stream, &[], &sink.name).await?,
+            spec,
+            sink,
+            client,
+            used_at: clock::now(),
+        })
     }
 
     /// The key of each row, if their order matters.
@@ -99,7 +121,10 @@ impl NatsWriter {
     }
 
     /// Takes the rows by their requests, and returns the rejected ones.
-    async fn wait_until_stored(&mut self, mut unanswered: BTreeMap<u64, usize>) -> Result<Vec<(usize, Error)>> {
+    async fn wait_until_stored(
+        &mut self,
+        mut unanswered: BTreeMap<u64, usize>,
+    ) -> Result<Vec<(usize, Error)>> {
         let mut rejected = Vec::new();
         while !unanswered.is_empty() {
             let reply = self.client.next().await?;
@@ -143,8 +168,12 @@ impl SinkWriter for NatsWriter {
         let mut messages = Vec::new();
         let mut rejected = encode_values(&self.encoder, &changes, &mut |row, value| {
             let position = changes.start() + row as i64;
-            let headers = format!("NATS/1.0\r\nNats-Msg-Id: {}-{position}\r\n\r\n", self.sink.name_at(position));
-            check_size(headers.len() + value.len(), self.client.max_payload).map(|()| messages.push((row, headers, value.to_vec())))
+            let headers = format!(
+                "NATS/1.0\r\nNats-Msg-Id: {}-{position}\r\n\r\n",
+                self.sink.name_at(position)
+            );
+            check_size(headers.len() + value.len(), self.client.max_payload)
+                .map(|()| messages.push((row, headers, value.to_vec())))
         })?;
         let mut unsent = messages.iter().peekable();
         let keys = self.keys(&changes)?;
@@ -152,7 +181,9 @@ impl SinkWriter for NatsWriter {
         while rejected.is_empty() && unsent.peek().is_some() {
             let mut in_flight = BTreeSet::new();
             let mut unanswered = BTreeMap::new();
-            while let Some((row, headers, value)) = unsent.next_if(|(row, ..)| keys.get(*row).is_none_or(|key| in_flight.insert(key))) {
+            while let Some((row, headers, value)) =
+                unsent.next_if(|(row, ..)| keys.get(*row).is_none_or(|key| in_flight.insert(key)))
+            {
                 unanswered.insert(self.client.publish(&self.spec.subject, headers, value), *row);
             }
             rejected = self.wait_until_stored(unanswered).await?;

@@ -58,11 +58,16 @@ impl TextColumnBuffer {
     }
 
     fn end(&mut self) {
-        self.ends.push(i32::try_from(self.bytes.len()).expect("a chunk of bids is far below 2 GiB"));
+        self.ends
+            .push(i32::try_from(self.bytes.len()).expect("a chunk of bids is far below 2 GiB"));
     }
 
     fn array(self) -> Result<ArrayRef> {
-        Ok(Arc::new(StringArray::try_new(OffsetBuffer::new(self.ends.into()), Buffer::from_vec(self.bytes), None)?))
+        Ok(Arc::new(StringArray::try_new(
+            OffsetBuffer::new(self.ends.into()),
+            Buffer::from_vec(self.bytes),
+            None,
+        )?))
     }
 }
 
@@ -77,7 +82,9 @@ impl BidGenerator {
     /// `count` bids from the `at`-th on, every `step`-th: an array for each column (times in milliseconds), empty where it is not wanted.
     pub(crate) fn make(&mut self, at: u64, step: u64, count: usize) -> Result<[ArrayRef; 7]> {
         let rows = |wanted: bool| if wanted { count } else { 0 };
-        let mut numbers: [Vec<i64>; 7] = std::array::from_fn(|i| Vec::with_capacity(rows(self.wanted[i] && i <= PRICE || i == DATE_TIME)));
+        let mut numbers: [Vec<i64>; 7] = std::array::from_fn(|i| {
+            Vec::with_capacity(rows(self.wanted[i] && i <= PRICE || i == DATE_TIME))
+        });
         let mut channel = TextColumnBuffer::new(rows(self.wanted[CHANNEL]), 12);
         let mut url = TextColumnBuffer::new(rows(self.wanted[URL]), 64);
         let mut extra = TextColumnBuffer::new(rows(self.wanted[EXTRA]), 72);
@@ -109,8 +116,10 @@ impl BidGenerator {
                 extra.end();
             }
         }
-        let mut number = |i: usize| Arc::new(Int64Array::from(std::mem::take(&mut numbers[i]))) as ArrayRef;
-        let (auction, bidder, price, date_time) = (number(AUCTION), number(BIDDER), number(PRICE), number(DATE_TIME));
+        let mut number =
+            |i: usize| Arc::new(Int64Array::from(std::mem::take(&mut numbers[i]))) as ArrayRef;
+        let (auction, bidder, price, date_time) =
+            (number(AUCTION), number(BIDDER), number(PRICE), number(DATE_TIME));
         Ok([auction, bidder, price, channel.array()?, url.array()?, date_time, extra.array()?])
     }
 
@@ -145,8 +154,12 @@ impl BidGenerator {
         }
         let at = rng.gen_range(0..CHANNELS) as usize;
         if self.cold[at].is_none() {
-            let mut events = EventGenerator::new(self.config.clone()).with_type_filter(EventType::Bid).with_offset(nth);
-            let Some(Event::Bid(bid)) = events.next() else { return Err(Error::internal("the nexmark crate gave no bid")) };
+            let mut events = EventGenerator::new(self.config.clone())
+                .with_type_filter(EventType::Bid)
+                .with_offset(nth);
+            let Some(Event::Bid(bid)) = events.next() else {
+                return Err(Error::internal("the nexmark crate gave no bid"));
+            };
             self.cold[at] = Some((bid.channel.into(), bid.url.into()));
         }
         let (channel, url) = self.cold[at].as_ref().expect("it was learnt above");

@@ -13,7 +13,9 @@ use crate::{Offsets, SourceBatch, SourceReader, is_split_of};
 use ::nexmark::EventGenerator;
 use ::nexmark::config::NexmarkConfig;
 use ::nexmark::event::{Event, EventType};
-use arrow::array::{ArrayRef, AsArray, Int32Array, Int64Array, RecordBatch, RecordBatchOptions, StringBuilder};
+use arrow::array::{
+    ArrayRef, AsArray, Int32Array, Int64Array, RecordBatch, RecordBatchOptions, StringBuilder,
+};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef, TimeUnit};
 use async_trait::async_trait;
 use bid::BidGenerator;
@@ -109,7 +111,10 @@ impl NexmarkEventKind {
             EventColumnType::Text => DataType::Utf8,
             EventColumnType::Time => DataType::Timestamp(TimeUnit::Microsecond, None),
         };
-        self.columns().iter().map(|(name, value)| ColumnDef::new(*name, data_type(*value))).collect()
+        self.columns()
+            .iter()
+            .map(|(name, value)| ColumnDef::new(*name, data_type(*value)))
+            .collect()
     }
 }
 
@@ -145,27 +150,45 @@ impl NexmarkSpec {
             Some(_) => Some(options.number("nexmark.event.num", 0, 0)?),
         };
         // A bounded source is not rate-limited by default.
-        let gap_ns = options.number("nexmark.min.event.gap.in.ns", 0, if events.is_some() { 0 } else { DEFAULT_GAP_NS })?;
+        let gap_ns = options.number(
+            "nexmark.min.event.gap.in.ns",
+            0,
+            if events.is_some() { 0 } else { DEFAULT_GAP_NS },
+        )?;
         options.finish("connector \"nexmark\"")?;
         Self::new(kind, &spec.columns, splits, events, gap_ns)
     }
 
-    fn new(kind: NexmarkEventKind, columns: &[ColumnDef], splits: u64, events: Option<u64>, gap_ns: u64) -> Result<Self> {
+    fn new(
+        kind: NexmarkEventKind,
+        columns: &[ColumnDef],
+        splits: u64,
+        events: Option<u64>,
+        gap_ns: u64,
+    ) -> Result<Self> {
         let mut fields = vec![];
         for column in columns {
             let Some(at) = kind.columns().iter().position(|(name, _)| *name == column.name) else {
                 let known: Vec<&str> = kind.columns().iter().map(|(name, _)| *name).collect();
-                return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("nexmark events have no column \"{}\"", column.name))
-                    .with_hint(format!("The columns of this table type are: {}.", known.join(", "))));
+                return Err(Error::user(
+                    SqlState::INVALID_PARAMETER_VALUE,
+                    format!("nexmark events have no column \"{}\"", column.name),
+                )
+                .with_hint(format!("The columns of this table type are: {}.", known.join(", "))));
             };
             let (good, wanted) = match kind.columns()[at].1 {
-                EventColumnType::Number => (matches!(column.data_type, DataType::Int64 | DataType::Int32), "BIGINT"),
+                EventColumnType::Number => {
+                    (matches!(column.data_type, DataType::Int64 | DataType::Int32), "BIGINT")
+                }
                 EventColumnType::Text => (column.data_type == DataType::Utf8, "VARCHAR"),
-                EventColumnType::Time => (matches!(column.data_type, DataType::Timestamp(..)), "TIMESTAMP"),
+                EventColumnType::Time => {
+                    (matches!(column.data_type, DataType::Timestamp(..)), "TIMESTAMP")
+                }
             };
             if !good {
                 let is = column.type_name();
-                let message = format!("column \"{}\" of nexmark events is {wanted}, not {is}", column.name);
+                let message =
+                    format!("column \"{}\" of nexmark events is {wanted}, not {is}", column.name);
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
             }
             fields.push(at);
@@ -175,11 +198,17 @@ impl NexmarkSpec {
 
     /// A generator whose next event is the `at`-th (0-based) of the kind, and then every `step`-th.
     fn generator(&self, at: u64, step: u64) -> SplitGenerator {
-        let events = |filter| EventGenerator::new(config()).with_type_filter(filter).with_offset(at).with_step(step);
+        let events = |filter| {
+            EventGenerator::new(config()).with_type_filter(filter).with_offset(at).with_step(step)
+        };
         match self.kind {
             NexmarkEventKind::Person => SplitGenerator::Events(Box::new(events(EventType::Person))),
-            NexmarkEventKind::Auction => SplitGenerator::Events(Box::new(events(EventType::Auction))),
-            NexmarkEventKind::Bid => SplitGenerator::Bids { bids: BidGenerator::new(&self.fields), at, step },
+            NexmarkEventKind::Auction => {
+                SplitGenerator::Events(Box::new(events(EventType::Auction)))
+            }
+            NexmarkEventKind::Bid => {
+                SplitGenerator::Bids { bids: BidGenerator::new(&self.fields), at, step }
+            }
         }
     }
 
@@ -191,8 +220,12 @@ impl NexmarkSpec {
                 columns.to_vec()
             }
             SplitGenerator::Events(events) => {
-                let mut columns: Vec<EventColumnBuilder> =
-                    self.kind.columns().iter().map(|(_, value)| EventColumnBuilder::new(*value, count)).collect();
+                let mut columns: Vec<EventColumnBuilder> = self
+                    .kind
+                    .columns()
+                    .iter()
+                    .map(|(_, value)| EventColumnBuilder::new(*value, count))
+                    .collect();
                 for event in events.take(count) {
                     append(&mut columns, &event);
                 }
@@ -210,7 +243,12 @@ impl NexmarkSpec {
 
 /// The crate's defaults with our base time and rate.
 fn config() -> NexmarkConfig {
-    NexmarkConfig { base_time: BASE_TIME_MS, first_rate: EVENTS_PER_SECOND, next_rate: EVENTS_PER_SECOND, ..NexmarkConfig::default() }
+    NexmarkConfig {
+        base_time: BASE_TIME_MS,
+        first_rate: EVENTS_PER_SECOND,
+        next_rate: EVENTS_PER_SECOND,
+        ..NexmarkConfig::default()
+    }
 }
 
 /// Where a split's rows come from.
@@ -229,14 +267,25 @@ fn of_type(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     let numbers = |column: &ArrayRef| column.as_primitive::<Int64Type>().values().clone();
     Ok(match data_type {
         DataType::Int32 => {
-            let narrow = numbers(column).iter().map(|v| i32::try_from(*v)).collect::<Result<Vec<_>, _>>();
-            let too_large =
-                |_| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "a nexmark event does not fit type integer").with_hint("Use BIGINT.");
+            let narrow =
+                numbers(column).iter().map(|v| i32::try_from(*v)).collect::<Result<Vec<_>, _>>();
+            let too_large = |_| {
+                Error::user(
+                    SqlState::NUMERIC_OUT_OF_RANGE,
+                    "a nexmark event does not fit type integer",
+                )
+                .with_hint("Use BIGINT.")
+            };
             Arc::new(Int32Array::from(narrow.map_err(too_large)?))
         }
         DataType::Timestamp(unit, zone) => {
-            let values = numbers(column).iter().map(|ms| of_micros(ms * 1000, *unit)).collect::<Option<Vec<i64>>>();
-            let values = values.ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "a nexmark time is out of range"))?;
+            let values = numbers(column)
+                .iter()
+                .map(|ms| of_micros(ms * 1000, *unit))
+                .collect::<Option<Vec<i64>>>();
+            let values = values.ok_or_else(|| {
+                Error::user(SqlState::DATETIME_OVERFLOW, "a nexmark time is out of range")
+            })?;
             timestamps(values.into(), None, *unit, zone.clone())
         }
         _ => column.clone(),
@@ -269,7 +318,9 @@ impl EventColumnBuilder {
     fn new(value: EventColumnType, rows: usize) -> Self {
         match value {
             EventColumnType::Number => EventColumnBuilder::Number(Vec::with_capacity(rows)),
-            EventColumnType::Text => EventColumnBuilder::Text(StringBuilder::with_capacity(rows, rows * 16)),
+            EventColumnType::Text => {
+                EventColumnBuilder::Text(StringBuilder::with_capacity(rows, rows * 16))
+            }
             EventColumnType::Time => EventColumnBuilder::Time(Vec::with_capacity(rows)),
         }
     }
@@ -294,7 +345,9 @@ impl EventColumnBuilder {
 
     fn array(&mut self) -> ArrayRef {
         match self {
-            EventColumnBuilder::Number(v) | EventColumnBuilder::Time(v) => Arc::new(Int64Array::from(std::mem::take(v))),
+            EventColumnBuilder::Number(v) | EventColumnBuilder::Time(v) => {
+                Arc::new(Int64Array::from(std::mem::take(v)))
+            }
             EventColumnBuilder::Text(out) => Arc::new(out.finish()),
         }
     }
@@ -304,7 +357,13 @@ fn append(columns: &mut [EventColumnBuilder], event: &Event) {
     match event {
         Event::Person(p) => {
             columns[0].number(p.id);
-            for (column, text) in columns[1..].iter_mut().zip([&p.name, &p.email_address, &p.credit_card, &p.city, &p.state]) {
+            for (column, text) in columns[1..].iter_mut().zip([
+                &p.name,
+                &p.email_address,
+                &p.credit_card,
+                &p.city,
+                &p.state,
+            ]) {
                 column.text(text);
             }
             columns[6].time(p.date_time);
@@ -349,16 +408,19 @@ impl NexmarkReader {
         for number in (0..nexmark.splits).filter(|s| is_split_of(&s.to_string(), index, count)) {
             let next = match offsets.get(&number.to_string()) {
                 None => 0,
-                Some(text) => {
-                    text.parse().map_err(|e| Error::corruption(format!("the offset of nexmark split {number} cannot be read: {e}")))?
-                }
+                Some(text) => text.parse().map_err(|e| {
+                    Error::corruption(format!(
+                        "the offset of nexmark split {number} cannot be read: {e}"
+                    ))
+                })?,
             };
             let generator = nexmark.generator(number + next * nexmark.splits, nexmark.splits);
             splits.push(NexmarkSplit { number, next, generator });
         }
         let (_, share) = nexmark.kind.share();
         let share = share as f64 / 50.0 * splits.len() as f64 / nexmark.splits as f64;
-        let per_second = (nexmark.gap_ns > 0).then(|| (1e9 / nexmark.gap_ns as f64 * share).max(f64::MIN_POSITIVE));
+        let per_second = (nexmark.gap_ns > 0)
+            .then(|| (1e9 / nexmark.gap_ns as f64 * share).max(f64::MIN_POSITIVE));
         Ok(NexmarkReader { nexmark, pace: RowRateLimiter::new(per_second), splits })
     }
 
@@ -380,8 +442,14 @@ impl SourceReader for NexmarkReader {
         let rows = self.nexmark.make(&mut split.generator, count)?;
         split.next += count as u64;
         self.pace.give(count);
-        let batch = SourceBatch::new(rows, vec![], Offsets::from([(split.number.to_string(), split.next.to_string())]));
-        Ok(Some(batch.with_backlog(self.splits.iter().filter(|split| self.left(split) > 0).map(|split| split.number))))
+        let batch = SourceBatch::new(
+            rows,
+            vec![],
+            Offsets::from([(split.number.to_string(), split.next.to_string())]),
+        );
+        Ok(Some(batch.with_backlog(
+            self.splits.iter().filter(|split| self.left(split) > 0).map(|split| split.number),
+        )))
     }
 }
 
@@ -399,7 +467,12 @@ mod tests {
             ("nexmark.min.event.gap.in.ns".to_owned(), "0".to_owned()),
         ]);
         all.extend(options.iter().map(|(k, v)| (k.to_string(), v.to_string())));
-        ConnectorSpec { connector: "nexmark".into(), options: all, columns, ..ConnectorSpec::default() }
+        ConnectorSpec {
+            connector: "nexmark".into(),
+            options: all,
+            columns,
+            ..ConnectorSpec::default()
+        }
     }
 
     #[test]
@@ -415,7 +488,10 @@ mod tests {
             let parts = chunks(kind, 1037, 100).unwrap();
             let rows = concat_batches(&parts[0].schema(), &parts).unwrap();
             assert_eq!(rows.num_rows(), wanted.len());
-            let times = rows.column_by_name("date_time").unwrap().as_primitive::<TimestampMicrosecondType>();
+            let times = rows
+                .column_by_name("date_time")
+                .unwrap()
+                .as_primitive::<TimestampMicrosecondType>();
             let first = rows.column(0).as_primitive::<Int64Type>();
             let extra = rows.column_by_name("extra").unwrap().as_string::<i32>();
             for (i, event) in wanted.iter().enumerate() {
@@ -424,7 +500,10 @@ mod tests {
                     Event::Auction(a) => (a.id, &a.extra),
                     Event::Bid(b) => (b.auction, &b.extra),
                 };
-                assert_eq!((times.value(i), first.value(i), extra.value(i)), (event.timestamp() as i64 * 1000, id as i64, text.as_str()));
+                assert_eq!(
+                    (times.value(i), first.value(i), extra.value(i)),
+                    (event.timestamp() as i64 * 1000, id as i64, text.as_str())
+                );
             }
         }
     }
@@ -432,13 +511,34 @@ mod tests {
     /// Includes large event numbers, where times are rounded in single precision, and column subsets.
     #[test]
     fn bids_are_those_of_the_crate() {
-        let all = NexmarkSpec::new(NexmarkEventKind::Bid, &NexmarkEventKind::Bid.column_defs(), 1, None, 0).unwrap();
-        let numbers = NexmarkSpec::new(NexmarkEventKind::Bid, &NexmarkEventKind::Bid.column_defs()[..3], 1, None, 0).unwrap();
+        let all = NexmarkSpec::new(
+            NexmarkEventKind::Bid,
+            &NexmarkEventKind::Bid.column_defs(),
+            1,
+            None,
+            0,
+        )
+        .unwrap();
+        let numbers = NexmarkSpec::new(
+            NexmarkEventKind::Bid,
+            &NexmarkEventKind::Bid.column_defs()[..3],
+            1,
+            None,
+            0,
+        )
+        .unwrap();
         for (start, step) in [(0, 1), (45, 3), (1_000_003, 1), (987_654_321, 2)] {
-            let events = EventGenerator::new(config()).with_type_filter(EventType::Bid).with_offset(start).with_step(step);
+            let events = EventGenerator::new(config())
+                .with_type_filter(EventType::Bid)
+                .with_offset(start)
+                .with_step(step);
             let rows = all.make(&mut all.generator(start, step), 5000).unwrap();
-            assert_eq!(numbers.make(&mut numbers.generator(start, step), 5000).unwrap(), rows.project(&[0, 1, 2]).unwrap());
-            let number = |c: usize, i: usize| rows.column(c).as_primitive::<Int64Type>().value(i) as usize;
+            assert_eq!(
+                numbers.make(&mut numbers.generator(start, step), 5000).unwrap(),
+                rows.project(&[0, 1, 2]).unwrap()
+            );
+            let number =
+                |c: usize, i: usize| rows.column(c).as_primitive::<Int64Type>().value(i) as usize;
             let text = |c: usize, i: usize| rows.column(c).as_string::<i32>().value(i).to_owned();
             let times = rows.column(5).as_primitive::<TimestampMicrosecondType>();
             for (i, event) in events.take(5000).enumerate() {
@@ -459,7 +559,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn a_bounded_source_ends_and_goes_on_after_a_restart() {
-        let spec = spec("Bid", NexmarkEventKind::Bid.column_defs(), &[("nexmark.event.num", "1000")]);
+        let spec =
+            spec("Bid", NexmarkEventKind::Bid.column_defs(), &[("nexmark.event.num", "1000")]);
         let all = chunks(NexmarkEventKind::Bid, 1000, usize::MAX).unwrap().remove(0);
         let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, Offsets::new())).unwrap();
         let first = reader.next(300).await.unwrap().unwrap();
@@ -473,11 +574,21 @@ mod tests {
     #[test]
     fn wrong_options_and_columns_are_named() {
         let bid = NexmarkEventKind::Bid.column_defs();
-        let message = |spec: ConnectorSpec| crate::validate(&spec).unwrap_err().message().to_owned();
+        let message =
+            |spec: ConnectorSpec| crate::validate(&spec).unwrap_err().message().to_owned();
         assert!(message(spec("bids", bid.clone(), &[])).contains("\"bids\""));
-        assert!(message(spec("bid", bid.clone(), &[("nexmark.splitnum", "1")])).contains("\"nexmark.splitnum\""));
-        assert!(message(spec("bid", vec![ColumnDef::new("seller", DataType::Int64)], &[])).contains("\"seller\""));
-        assert!(message(spec("bid", vec![ColumnDef::new("price", DataType::Utf8)], &[])).contains("\"price\""));
+        assert!(
+            message(spec("bid", bid.clone(), &[("nexmark.splitnum", "1")]))
+                .contains("\"nexmark.splitnum\"")
+        );
+        assert!(
+            message(spec("bid", vec![ColumnDef::new("seller", DataType::Int64)], &[]))
+                .contains("\"seller\"")
+        );
+        assert!(
+            message(spec("bid", vec![ColumnDef::new("price", DataType::Utf8)], &[]))
+                .contains("\"price\"")
+        );
         assert!(crate::validate(&spec("BID", bid, &[("nexmark.event.num", "-1")])).is_ok());
     }
 }

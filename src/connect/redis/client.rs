@@ -10,7 +10,10 @@ use redis::aio::MultiplexedConnection;
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
 use redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
-use redis::{Cmd, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, Pipeline, RedisConnectionInfo, RedisResult, Value};
+use redis::{
+    Cmd, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, Pipeline, RedisConnectionInfo,
+    RedisResult, Value,
+};
 use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,10 +31,15 @@ pub(super) struct RedisAddress {
 }
 
 fn node(url: &str, password: Option<&str>) -> Option<ConnectionInfo> {
-    let url = crate::options::url("redis.url", url, &["redis", "rediss"]).ok().filter(|url| url.query().is_none())?;
+    let url = crate::options::url("redis.url", url, &["redis", "rediss"])
+        .ok()
+        .filter(|url| url.query().is_none())?;
     let host = host_of(&url).to_owned();
     let port = url.port().unwrap_or(6379);
-    let database: u32 = Some(url.path().trim_matches('/')).filter(|path| !path.is_empty()).map_or(Ok(0), str::parse).ok()?;
+    let database: u32 = Some(url.path().trim_matches('/'))
+        .filter(|path| !path.is_empty())
+        .map_or(Ok(0), str::parse)
+        .ok()?;
     let mut login = RedisConnectionInfo::default().set_db(database.into()).set_skip_set_lib_name();
     if let Some(password) = password.map(str::to_owned).or(url.password().map(percent_decoded)) {
         login = login.set_password(password);
@@ -43,7 +51,13 @@ fn node(url: &str, password: Option<&str>) -> Option<ConnectionInfo> {
         "rediss" => ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None },
         _ => ConnectionAddr::Tcp(host, port),
     };
-    Some(address.into_connection_info().ok()?.set_redis_settings(login).set_tcp_settings(tcp_settings()))
+    Some(
+        address
+            .into_connection_info()
+            .ok()?
+            .set_redis_settings(login)
+            .set_tcp_settings(tcp_settings()),
+    )
 }
 
 fn tcp_settings() -> redis::io::tcp::TcpSettings {
@@ -57,7 +71,11 @@ impl RedisAddress {
         let listed: Option<Vec<String>> = serde_json::from_str(given).ok();
         let urls = listed.clone().unwrap_or_else(|| url_list(given));
         let password = options.text("redis.password");
-        let nodes = urls.iter().map(|url| node(url, password)).collect::<Option<Vec<_>>>().filter(|nodes| !nodes.is_empty());
+        let nodes = urls
+            .iter()
+            .map(|url| node(url, password))
+            .collect::<Option<Vec<_>>>()
+            .filter(|nodes| !nodes.is_empty());
         Ok(RedisAddress {
             // The URL may hold a password.
             nodes: nodes.ok_or_else(|| invalid("redis.url", "...", wanted))?,
@@ -68,16 +86,27 @@ impl RedisAddress {
     }
 
     fn failure(&self, reason: impl std::fmt::Display) -> Error {
-        let addresses = Vec::from_iter(self.nodes.iter().map(|node| node.addr().to_string())).join(", ");
-        Error::new(ErrorKind::Unavailable, SqlState("08006"), format!("Redis at {addresses}: {reason}"))
+        let addresses =
+            Vec::from_iter(self.nodes.iter().map(|node| node.addr().to_string())).join(", ");
+        Error::new(
+            ErrorKind::Unavailable,
+            SqlState("08006"),
+            format!("Redis at {addresses}: {reason}"),
+        )
     }
 
     async fn reply<T>(&self, request: impl Future<Output = RedisResult<T>>) -> Result<T> {
-        let reply = clock::timeout(self.timeout, request).await.ok_or_else(|| self.failure("timeout while waiting for a reply"))?;
+        let reply = clock::timeout(self.timeout, request)
+            .await
+            .ok_or_else(|| self.failure("timeout while waiting for a reply"))?;
         // A pipeline has an error for each command.
         reply.map_err(|error| match error.clone().into_server_errors().as_deref() {
-            Some([(_, first), ..]) => self.server_failure(first.code(), first.details().unwrap_or_default()),
-            _ if error.code() == Some("MOVED") => self.server_failure("MOVED", error.detail().unwrap_or_default()),
+            Some([(_, first), ..]) => {
+                self.server_failure(first.code(), first.details().unwrap_or_default())
+            }
+            _ if error.code() == Some("MOVED") => {
+                self.server_failure("MOVED", error.detail().unwrap_or_default())
+            }
             _ => self.failure(error),
         })
     }
@@ -92,25 +121,45 @@ impl RedisAddress {
         }
     }
 
-    async fn connect(&self, name: &str, certificates: Option<redis::TlsCertificates>) -> RedisResult<RedisConnection> {
+    async fn connect(
+        &self,
+        name: &str,
+        certificates: Option<redis::TlsCertificates>,
+    ) -> RedisResult<RedisConnection> {
         if !self.is_list {
             let client = match certificates.clone() {
-                Some(certificates) => redis::Client::build_with_tls(self.nodes[0].clone(), certificates)?,
+                Some(certificates) => {
+                    redis::Client::build_with_tls(self.nodes[0].clone(), certificates)?
+                }
                 None => redis::Client::open(self.nodes[0].clone())?,
             };
-            let config = redis::AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECT_TIMEOUT)).set_response_timeout(None);
-            let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+            let config = redis::AsyncConnectionConfig::new()
+                .set_connection_timeout(Some(CONNECT_TIMEOUT))
+                .set_response_timeout(None);
+            let mut connection =
+                client.get_multiplexed_async_connection_with_config(&config).await?;
             command(&[b"PING"]).exec_async(&mut connection).await?;
             // A cluster refuses keys from two slots. INFO would tell too, but an ACL may deny it.
-            let probe = command(&[b"WATCH", b"eddyline:sink:a", b"eddyline:sink:b"]).exec_async(&mut connection).await;
-            if !probe.is_err_and(|error| matches!(error.code(), Some("CROSSSLOT" | "CLUSTERDOWN"))) {
+            let probe = command(&[b"WATCH", b"eddyline:sink:a", b"eddyline:sink:b"])
+                .exec_async(&mut connection)
+                .await;
+            if !probe.is_err_and(|error| matches!(error.code(), Some("CROSSSLOT" | "CLUSTERDOWN")))
+            {
                 return Ok(RedisConnection::Server(connection));
             }
         }
         let nodes = self.nodes.iter().map(|node| NamedConnection::settings(node, name));
-        let builder = ClusterClient::builder(nodes).connection_timeout(CONNECT_TIMEOUT).response_timeout(self.timeout);
-        let builder = builder.retries(CLUSTER_RETRIES).min_retry_wait(50).max_retry_wait(1000).tcp_settings(tcp_settings());
-        let builder = certificates.into_iter().fold(builder, |builder, certificates| builder.certs(certificates));
+        let builder = ClusterClient::builder(nodes)
+            .connection_timeout(CONNECT_TIMEOUT)
+            .response_timeout(self.timeout);
+        let builder = builder
+            .retries(CLUSTER_RETRIES)
+            .min_retry_wait(50)
+            .max_retry_wait(1000)
+            .tcp_settings(tcp_settings());
+        let builder = certificates
+            .into_iter()
+            .fold(builder, |builder, certificates| builder.certs(certificates));
         builder.build()?.get_async_generic_connection().await.map(RedisConnection::Cluster)
     }
 }
@@ -141,11 +190,20 @@ impl RedisClient {
     /// Connections to a cluster get the name.
     pub async fn connect(address: &RedisAddress, name: &str) -> Result<Self> {
         eddyline_objects::install_tls();
-        let client_tls =
-            address.certificates.identity()?.map(|[client_cert, client_key]| redis::ClientTlsConfig { client_cert, client_key });
-        let certificates = redis::TlsCertificates { client_tls, root_cert: address.certificates.root_certificates()? };
-        let certificates = (address.certificates != TlsCertificates::default()).then_some(certificates);
-        Ok(RedisClient { connection: address.reply(address.connect(name, certificates)).await?, address: address.clone() })
+        let client_tls = address
+            .certificates
+            .identity()?
+            .map(|[client_cert, client_key]| redis::ClientTlsConfig { client_cert, client_key });
+        let certificates = redis::TlsCertificates {
+            client_tls,
+            root_cert: address.certificates.root_certificates()?,
+        };
+        let certificates =
+            (address.certificates != TlsCertificates::default()).then_some(certificates);
+        Ok(RedisClient {
+            connection: address.reply(address.connect(name, certificates)).await?,
+            address: address.clone(),
+        })
     }
 
     pub fn is_cluster(&self) -> bool {
@@ -166,11 +224,22 @@ impl RedisClient {
     pub async fn send(&self, pipelines: Vec<Pipeline>) -> Result<Vec<Value>> {
         let send = |pipeline: Pipeline| async move {
             match self.connection.clone() {
-                RedisConnection::Server(mut connection) => pipeline.query_async(&mut connection).await,
-                RedisConnection::Cluster(mut connection) => pipeline.query_async(&mut connection).await,
+                RedisConnection::Server(mut connection) => {
+                    pipeline.query_async(&mut connection).await
+                }
+                RedisConnection::Cluster(mut connection) => {
+                    pipeline.query_async(&mut connection).await
+                }
             }
         };
-        self.address.reply(futures::stream::iter(pipelines).map(send).buffered(super::BATCH_ROWS).try_collect()).await
+        self.address
+            .reply(
+                futures::stream::iter(pipelines)
+                    .map(send)
+                    .buffered(super::BATCH_ROWS)
+                    .try_collect(),
+            )
+            .await
     }
 
     /// The text of each reply, or `None` for nil. Only a single server runs the commands in order.
@@ -180,16 +249,28 @@ impl RedisClient {
             pipelines.extend((pipelines.is_empty() || self.is_cluster()).then(Pipeline::new));
             pipelines.last_mut().map(|pipeline| pipeline.add_command(command));
         }
-        Ok(self.send(pipelines).await?.into_iter().flat_map(|replies| replies.into_sequence().unwrap_or_default()).map(text).collect())
+        Ok(self
+            .send(pipelines)
+            .await?
+            .into_iter()
+            .flat_map(|replies| replies.into_sequence().unwrap_or_default())
+            .map(text)
+            .collect())
     }
 
     /// Whether the server of a key may evict it although it has no expiry.
     pub async fn evicts(&self, key: &[u8]) -> bool {
         let request = command(&[b"INFO", b"memory"]);
-        let primary = RoutingInfo::SingleNode(SingleNodeRoutingInfo::SpecificNode(Route::with_key(key, SlotAddr::Master)));
+        let primary = RoutingInfo::SingleNode(SingleNodeRoutingInfo::SpecificNode(
+            Route::with_key(key, SlotAddr::Master),
+        ));
         let reply = match self.connection.clone() {
-            RedisConnection::Server(mut connection) => self.address.reply(request.query_async(&mut connection)).await,
-            RedisConnection::Cluster(mut connection) => self.address.reply(connection.route_command(request, primary)).await,
+            RedisConnection::Server(mut connection) => {
+                self.address.reply(request.query_async(&mut connection)).await
+            }
+            RedisConnection::Cluster(mut connection) => {
+                self.address.reply(connection.route_command(request, primary)).await
+            }
         };
         reply.ok().and_then(text).is_some_and(|info| info.contains("maxmemory_policy:allkeys"))
     }

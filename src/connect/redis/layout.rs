@@ -38,14 +38,23 @@ impl RedisTemplate {
             literal.push_str(&text[..at]);
             let (mark, rest) = text[at..].split_at(1);
             let name = rest.split_once('}').map(|(name, _)| name).filter(|_| mark == "{");
-            let is_word = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || c == '_');
-            text = match (name, spec.columns.iter().position(|column| Some(column.name.as_str()) == name)) {
+            let is_word = |name: &str| {
+                !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || c == '_')
+            };
+            text = match (
+                name,
+                spec.columns.iter().position(|column| Some(column.name.as_str()) == name),
+            ) {
                 (Some(name), Some(column)) => {
                     pieces.push((std::mem::take(&mut literal), Some(column)));
                     &rest[name.len() + 1..]
                 }
                 (Some(name), None) if is_word(name) => {
-                    return Err(invalid(option, whole, &format!("columns of the sink; it has no \"{name}\"")));
+                    return Err(invalid(
+                        option,
+                        whole,
+                        &format!("columns of the sink; it has no \"{name}\""),
+                    ));
                 }
                 _ if mark == "\\" && rest.starts_with(['{', '}', '\\']) => {
                     literal.push_str(&rest[..1]);
@@ -64,7 +73,9 @@ impl RedisTemplate {
     fn columns(&self) -> Vec<usize> {
         match self {
             RedisTemplate::Json(columns) => columns.clone(),
-            RedisTemplate::Text(pieces) => pieces.iter().filter_map(|(_, column)| *column).collect(),
+            RedisTemplate::Text(pieces) => {
+                pieces.iter().filter_map(|(_, column)| *column).collect()
+            }
         }
     }
 
@@ -82,9 +93,13 @@ impl RedisTemplate {
                     all.iter_mut().for_each(|out| out.extend_from_slice(literal.as_bytes()));
                     let Some(values) = column.map(|column| rows.column(column)) else { continue };
                     let texts = TextColumn::new(values);
-                    all.iter_mut()
-                        .enumerate()
-                        .for_each(|(row, out)| if values.is_valid(row) { texts.write(row, out) } else { out.extend(b"NULL") });
+                    all.iter_mut().enumerate().for_each(|(row, out)| {
+                        if values.is_valid(row) {
+                            texts.write(row, out)
+                        } else {
+                            out.extend(b"NULL")
+                        }
+                    });
                 }
             }
         }
@@ -93,38 +108,62 @@ impl RedisTemplate {
 }
 
 /// Parses a sink's key template and value layout.
-pub(super) fn parse(spec: &ConnectorSpec, primary_key: &str) -> Result<(RedisTemplate, RedisValueLayout)> {
-    if !matches!(spec.format.as_str(), "" | "plain" | "upsert") || !matches!(spec.encode.as_str(), "" | "json" | "template") {
-        return Err(wrong("connector \"redis\" writes FORMAT PLAIN or UPSERT, and ENCODE JSON or TEMPLATE"));
+pub(super) fn parse(
+    spec: &ConnectorSpec,
+    primary_key: &str,
+) -> Result<(RedisTemplate, RedisValueLayout)> {
+    if !matches!(spec.format.as_str(), "" | "plain" | "upsert")
+        || !matches!(spec.encode.as_str(), "" | "json" | "template")
+    {
+        return Err(wrong(
+            "connector \"redis\" writes FORMAT PLAIN or UPSERT, and ENCODE JSON or TEMPLATE",
+        ));
     }
     let position = |name: &str| spec.columns.iter().position(|column| column.name == name.trim());
     let key_columns: Vec<usize> = primary_key.split(',').filter_map(position).collect();
     let mut options = OptionReader::new(&spec.encode_options);
     options.text("force_append_only");
-    let is_hash = options.choice("redis_value_type", &[("string", false), ("hash", true)])?.unwrap_or(false);
-    let mut template = |name: &str| options.text(name).map(|text| RedisTemplate::parse(name, text, spec)).transpose();
-    let (key, field, value) = (template("key_format")?, template("field_format")?, template("value_format")?);
+    let is_hash =
+        options.choice("redis_value_type", &[("string", false), ("hash", true)])?.unwrap_or(false);
+    let mut template = |name: &str| {
+        options.text(name).map(|text| RedisTemplate::parse(name, text, spec)).transpose()
+    };
+    let (key, field, value) =
+        (template("key_format")?, template("field_format")?, template("value_format")?);
     options.finish("ENCODE of connector \"redis\"")?;
     let has_one_value = !is_hash || field.is_some();
     match (spec.encode == "template", &key, &value) {
         (true, None, _) => return Err(wrong("ENCODE TEMPLATE needs key_format")),
-        (true, _, None) if has_one_value => return Err(wrong("ENCODE TEMPLATE needs value_format")),
+        (true, _, None) if has_one_value => {
+            return Err(wrong("ENCODE TEMPLATE needs value_format"));
+        }
         (false, _, Some(_)) => return Err(wrong("value_format needs ENCODE TEMPLATE")),
-        (_, _, Some(_)) if !has_one_value => return Err(wrong("value_format in a hash needs field_format")),
-        _ if field.is_some() && !is_hash => return Err(wrong("field_format needs redis_value_type = 'hash'")),
+        (_, _, Some(_)) if !has_one_value => {
+            return Err(wrong("value_format in a hash needs field_format"));
+        }
+        _ if field.is_some() && !is_hash => {
+            return Err(wrong("field_format needs redis_value_type = 'hash'"));
+        }
         _ => {}
     }
     let key = key.unwrap_or_else(|| RedisTemplate::Json(key_columns.clone()));
-    let named: BTreeSet<usize> = field.iter().chain([&key]).flat_map(RedisTemplate::columns).collect();
+    let named: BTreeSet<usize> =
+        field.iter().chain([&key]).flat_map(RedisTemplate::columns).collect();
     if named != key_columns.iter().copied().collect() {
-        return Err(wrong("key_format and field_format together must name exactly the columns of primary_key")
-            .with_detail("Otherwise rows would overwrite each other, or leave old keys behind."));
+        return Err(wrong(
+            "key_format and field_format together must name exactly the columns of primary_key",
+        )
+        .with_detail("Otherwise rows would overwrite each other, or leave old keys behind."));
     }
     let value = value.unwrap_or_else(|| RedisTemplate::Json((0..spec.columns.len()).collect()));
     Ok((
         key,
         if has_one_value {
-            if let Some(field) = field { RedisValueLayout::Field(field, value) } else { RedisValueLayout::String(value) }
+            if let Some(field) = field {
+                RedisValueLayout::Field(field, value)
+            } else {
+                RedisValueLayout::String(value)
+            }
         } else {
             RedisValueLayout::Hash
         },

@@ -47,7 +47,10 @@ impl RedisSpec {
         let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
         let address = RedisAddress::parse(&mut options)?;
-        let (key, value) = layout::parse(spec, options.required("primary_key", "the columns that make the key of a row")?)?;
+        let (key, value) = layout::parse(
+            spec,
+            options.required("primary_key", "the columns that make the key of a row")?,
+        )?;
         let ttl = match (options.text("ttl"), options.duration("ttl", Duration::ZERO)?) {
             (Some(given), ttl) if ttl.as_millis() == 0 || ttl > MAX_TTL => {
                 return Err(invalid("ttl", given, "between '1ms' and '100 years'"));
@@ -55,35 +58,61 @@ impl RedisSpec {
             (given, ttl) => given.map(|_| ttl.as_millis().to_string()),
         };
         options.finish("connector \"redis\"")?;
-        Ok(RedisSpec { address, key, value, ttl, columns: spec.columns.iter().map(|column| column.name.clone()).collect() })
+        Ok(RedisSpec {
+            address,
+            key,
+            value,
+            ttl,
+            columns: spec.columns.iter().map(|column| column.name.clone()).collect(),
+        })
     }
 
     /// Calls `push` with the commands for some changes, whose keys are given.
-    fn push_changes(&self, changes: &SinkChanges, keys: &[Vec<u8>], push: &mut dyn FnMut(&[&[u8]])) -> Result<()> {
+    fn push_changes(
+        &self,
+        changes: &SinkChanges,
+        keys: &[Vec<u8>],
+        push: &mut dyn FnMut(&[&[u8]]),
+    ) -> Result<()> {
         let (rows, ttl) = (&changes.rows, self.ttl.as_ref().map(String::as_bytes));
         let (fields, values) = match &self.value {
             RedisValueLayout::String(value) => (Vec::new(), value.render(rows)?),
             RedisValueLayout::Field(field, value) => (field.render(rows)?, value.render(rows)?),
             RedisValueLayout::Hash => Default::default(),
         };
-        let texts: Vec<TextColumn<'_>> = rows.columns().iter().map(|column| TextColumn::new(column)).collect();
+        let texts: Vec<TextColumn<'_>> =
+            rows.columns().iter().map(|column| TextColumn::new(column)).collect();
         for (row, (kind, key)) in changes.kinds.values().iter().zip(keys).enumerate() {
             match (&self.value, *kind) {
                 (_, change::SKIPPED | change::BEFORE) => continue,
-                (RedisValueLayout::Field(..), change::DELETE) => push(&[b"HDEL", key, &fields[row]]),
+                (RedisValueLayout::Field(..), change::DELETE) => {
+                    push(&[b"HDEL", key, &fields[row]])
+                }
                 (_, change::DELETE) => push(&[b"DEL", key]),
                 (RedisValueLayout::String(_), _) => push(&[b"SET", key, &values[row]]),
-                (RedisValueLayout::Field(..), _) => push(&[b"HSET", key, &fields[row], &values[row]]),
+                (RedisValueLayout::Field(..), _) => {
+                    push(&[b"HSET", key, &fields[row], &values[row]])
+                }
                 (RedisValueLayout::Hash, _) => {
-                    let present = (0..texts.len()).filter(|column| rows.column(*column).is_valid(row));
-                    let pairs: Vec<String> = present.flat_map(|column| [self.columns[column].clone(), texts[column].text(row)]).collect();
+                    let present =
+                        (0..texts.len()).filter(|column| rows.column(*column).is_valid(row));
+                    let pairs: Vec<String> = present
+                        .flat_map(|column| [self.columns[column].clone(), texts[column].text(row)])
+                        .collect();
                     push(&[b"DEL", key]);
                     if !pairs.is_empty() {
-                        push(&[&b"HSET"[..], key].into_iter().chain(pairs.iter().map(String::as_bytes)).collect::<Vec<_>>());
+                        push(
+                            &[&b"HSET"[..], key]
+                                .into_iter()
+                                .chain(pairs.iter().map(String::as_bytes))
+                                .collect::<Vec<_>>(),
+                        );
                     }
                 }
             }
-            ttl.iter().filter(|_| *kind != change::DELETE).for_each(|ttl| push(&[b"PEXPIRE", key, ttl]));
+            ttl.iter()
+                .filter(|_| *kind != change::DELETE)
+                .for_each(|ttl| push(&[b"PEXPIRE", key, ttl]));
         }
         Ok(())
     }
@@ -105,7 +134,9 @@ impl RedisWriter {
         let spec = RedisSpec::parse(spec)?;
         let client = RedisClient::connect(&spec.address, name).await?;
         let position_keys = match client.is_cluster() {
-            true => (0..CLUSTER_POSITION_COPIES).map(|copy| format!("eddyline:sink:{name}:{copy}").into()).collect(),
+            true => (0..CLUSTER_POSITION_COPIES)
+                .map(|copy| format!("eddyline:sink:{name}:{copy}").into())
+                .collect(),
             false => vec![format!("eddyline:sink:{name}").into()],
         };
         Ok(RedisWriter { client, spec, name: name.to_owned(), position_keys, position: 0 })
@@ -132,7 +163,11 @@ impl RedisWriter {
         let mut by_key: BTreeMap<Vec<u8>, Pipeline> = BTreeMap::new();
         let mut last = Pipeline::new();
         self.spec.push_changes(changes, keys, &mut |words| {
-            let pipeline = if self.client.is_cluster() { by_key.entry(words[1].to_vec()).or_default() } else { &mut last };
+            let pipeline = if self.client.is_cluster() {
+                by_key.entry(words[1].to_vec()).or_default()
+            } else {
+                &mut last
+            };
             if pipeline.add_command(command(words)).len() > 1 {
                 pipeline.atomic();
             }
@@ -154,7 +189,10 @@ impl SinkWriter for RedisWriter {
         let replies = self.client.texts(self.position_reads()).await?;
         self.position = self.position_of(&replies, first).await;
         if self.position < first {
-            let message = format!("Redis has {} changes of this sink, but {first} were delivered", self.position);
+            let message = format!(
+                "Redis has {} changes of this sink, but {first} were delivered",
+                self.position
+            );
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)
                 .with_hint("It was flushed, or has lost writes in a restart or failover. Delete the sink's keys, and create it again."));
         }
@@ -167,19 +205,36 @@ impl SinkWriter for RedisWriter {
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         let keys = self.spec.key.render(&changes.rows)?;
-        let mut checks = Vec::from_iter((!self.client.is_cluster()).then(|| command(&[b"WATCH", &self.position_keys[0]])));
+        let mut checks = Vec::from_iter(
+            (!self.client.is_cluster()).then(|| command(&[b"WATCH", &self.position_keys[0]])),
+        );
         let position_at = checks.len();
         checks.extend(self.position_reads());
         // MULTI does not roll back on errors. Only field commands can fail, when the key is not a hash.
-        checks.extend(keys.iter().filter(|_| matches!(self.spec.value, RedisValueLayout::Field(..))).map(|key| command(&[b"TYPE", key])));
-        let (replies, replaced) = (self.client.texts(checks).await?, || Error::unavailable("the sink's position in Redis has changed"));
-        if self.position_of(replies.get(position_at..).unwrap_or_default(), self.position).await != self.position {
+        checks.extend(
+            keys.iter()
+                .filter(|_| matches!(self.spec.value, RedisValueLayout::Field(..)))
+                .map(|key| command(&[b"TYPE", key])),
+        );
+        let (replies, replaced) = (self.client.texts(checks).await?, || {
+            Error::unavailable("the sink's position in Redis has changed")
+        });
+        if self.position_of(replies.get(position_at..).unwrap_or_default(), self.position).await
+            != self.position
+        {
             return Err(replaced());
         }
-        let types = replies.iter().skip(position_at + self.position_keys.len()).flatten().enumerate();
-        let taken = types.filter(|(row, of)| !matches!(of.as_str(), "hash" | "none") && changes.kinds.value(*row) != change::SKIPPED);
-        let refusal = |row: usize, of: &str| format!("the key \"{}\" holds a {of}, not a hash", String::from_utf8_lossy(&keys[row]));
-        let rejected: Vec<_> = taken.map(|(row, of)| (row, Error::user(SqlState::DATA_EXCEPTION, refusal(row, of)))).collect();
+        let types =
+            replies.iter().skip(position_at + self.position_keys.len()).flatten().enumerate();
+        let taken = types.filter(|(row, of)| {
+            !matches!(of.as_str(), "hash" | "none") && changes.kinds.value(*row) != change::SKIPPED
+        });
+        let refusal = |row: usize, of: &str| {
+            format!("the key \"{}\" holds a {of}, not a hash", String::from_utf8_lossy(&keys[row]))
+        };
+        let rejected: Vec<_> = taken
+            .map(|(row, of)| (row, Error::user(SqlState::DATA_EXCEPTION, refusal(row, of))))
+            .collect();
         if !rejected.is_empty() {
             return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }

@@ -6,7 +6,10 @@ mod mapping;
 
 use crate::http_client::{HTTP_SCHEMES, ServiceClient, ServiceResponse};
 use crate::options::{self, OptionReader, invalid, refused};
-use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, is_upsert, planner_options, rejection};
+use crate::sink::{
+    SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, is_upsert,
+    planner_options, rejection,
+};
 use crate::tls::TlsCertificates;
 use actions::BulkAction;
 use async_trait::async_trait;
@@ -44,14 +47,24 @@ impl SearchSinkSpec {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
-        let url = options::url("url", options.required("url", "a URL such as 'https://host:9200'")?, HTTP_SCHEMES)?;
-        let authorization = match (options.text("username"), options.text("password"), options.text("api_key")) {
-            (Some(user), Some(password), None) => {
-                Some(format!("Basic {}", eddyline_formats::to_base64(format!("{user}:{password}").as_bytes())))
-            }
-            (None, None, key) => key.map(|key| format!("ApiKey {}", key.trim())),
-            _ => return Err(refused("give options \"username\" and \"password\" together, or \"api_key\" alone")),
-        };
+        let url = options::url(
+            "url",
+            options.required("url", "a URL such as 'https://host:9200'")?,
+            HTTP_SCHEMES,
+        )?;
+        let authorization =
+            match (options.text("username"), options.text("password"), options.text("api_key")) {
+                (Some(user), Some(password), None) => Some(format!(
+                    "Basic {}",
+                    eddyline_formats::to_base64(format!("{user}:{password}").as_bytes())
+                )),
+                (None, None, key) => key.map(|key| format!("ApiKey {}", key.trim())),
+                _ => {
+                    return Err(refused(
+                        "give options \"username\" and \"password\" together, or \"api_key\" alone",
+                    ));
+                }
+            };
         let parsed = SearchSinkSpec {
             product: if spec.connector == "opensearch" { "OpenSearch" } else { "Elasticsearch" },
             certificates: TlsCertificates::parse_for(&mut options, url.scheme() == "https")?,
@@ -65,7 +78,8 @@ impl SearchSinkSpec {
             routing_column: options.column("routing_column", spec)?,
             delimiter: options.text("delimiter").unwrap_or("_").to_owned(),
             batch_rows: options.number("batch_num_messages", 1, 5000)? as usize,
-            request_bytes: (options.number("batch_size_kb", 1, 5120)? as usize).saturating_mul(1024),
+            request_bytes: (options.number("batch_size_kb", 1, 5120)? as usize)
+                .saturating_mul(1024),
             properties: mapping::properties(spec)?,
         };
         if parsed.index.is_some() == parsed.index_column.is_some() {
@@ -75,14 +89,26 @@ impl SearchSinkSpec {
             return Err(invalid("index", index, actions::INDEX_NAMES));
         }
         if parsed.delimiter.is_empty() || parsed.delimiter.contains(['\\', 'N']) {
-            return Err(invalid("delimiter", &parsed.delimiter, "one or more characters other than \\ and N"));
+            return Err(invalid(
+                "delimiter",
+                &parsed.delimiter,
+                "one or more characters other than \\ and N",
+            ));
         }
-        let key = Vec::from_iter(options.text("primary_key").unwrap_or_default().split(',').map(str::trim));
-        let moving =
-            parsed.index_column.into_iter().chain(parsed.routing_column).find(|at| !key.contains(&spec.columns[*at].name.as_str()));
+        let key = Vec::from_iter(
+            options.text("primary_key").unwrap_or_default().split(',').map(str::trim),
+        );
+        let moving = parsed
+            .index_column
+            .into_iter()
+            .chain(parsed.routing_column)
+            .find(|at| !key.contains(&spec.columns[*at].name.as_str()));
         if let (true, Some(at)) = (parsed.is_upsert, moving) {
-            return Err(refused(format!("column \"{}\" places a document, so it must be part of primary_key", spec.columns[at].name))
-                .with_detail("A change of its value would otherwise leave the old document behind."));
+            return Err(refused(format!(
+                "column \"{}\" places a document, so it must be part of primary_key",
+                spec.columns[at].name
+            ))
+            .with_detail("A change of its value would otherwise leave the old document behind."));
         }
         options.finish(&format!("connector \"{}\"", spec.connector)).map(|()| parsed)
     }
@@ -90,14 +116,21 @@ impl SearchSinkSpec {
 
 /// The type and reason of an error, with its cause.
 fn reason(error: &Value) -> String {
-    Vec::from_iter([error, &error["type"], &error["reason"], &error["caused_by"]["reason"]].into_iter().filter_map(Value::as_str))
-        .join(": ")
+    Vec::from_iter(
+        [error, &error["type"], &error["reason"], &error["caused_by"]["reason"]]
+            .into_iter()
+            .filter_map(Value::as_str),
+    )
+    .join(": ")
 }
 
 /// A closed index, or an alias without a write index, also answers 400.
 fn is_about_row(error: &Value) -> bool {
-    let has = |member: &str, words: &[&str]| words.iter().any(|word| error[member].as_str().is_some_and(|text| text.contains(word)));
-    has("type", &["pars", "mapp", "routing_missing"]) || has("reason", &["mapper [", "object mapping", "immense term", "Limit of "])
+    let has = |member: &str, words: &[&str]| {
+        words.iter().any(|word| error[member].as_str().is_some_and(|text| text.contains(word)))
+    };
+    has("type", &["pars", "mapp", "routing_missing"])
+        || has("reason", &["mapper [", "object mapping", "immense term", "Limit of "])
 }
 
 /// The version that a document has, from the error of a conflict.
@@ -113,15 +146,36 @@ struct SearchClient {
 impl SearchClient {
     fn new(sink: &ConnectorSpec) -> Result<Self> {
         let spec = SearchSinkSpec::parse(sink)?;
-        Ok(SearchClient { http: ServiceClient::new(spec.product, &spec.url, &spec.certificates, spec.timeout)?, spec })
+        Ok(SearchClient {
+            http: ServiceClient::new(spec.product, &spec.url, &spec.certificates, spec.timeout)?,
+            spec,
+        })
     }
 
-    async fn request(&self, method: Method, path: &[&str], body: Vec<u8>) -> Result<ServiceResponse> {
+    async fn request(
+        &self,
+        method: Method,
+        path: &[&str],
+        body: Vec<u8>,
+    ) -> Result<ServiceResponse> {
         let is_bulk = path.last() == Some(&"_bulk");
-        let request = self.http.request(method, path, if is_bulk { &[("filter_path", "error,items.*.status,items.*.error")] } else { &[] });
-        let request = request.header("content-type", if is_bulk { "application/x-ndjson" } else { "application/json" });
+        let request = self.http.request(
+            method,
+            path,
+            if is_bulk { &[("filter_path", "error,items.*.status,items.*.error")] } else { &[] },
+        );
+        let request = request.header(
+            "content-type",
+            if is_bulk { "application/x-ndjson" } else { "application/json" },
+        );
         self.http
-            .send(self.spec.authorization.iter().fold(request, |request, value| request.header("authorization", value)).body(body))
+            .send(
+                self.spec
+                    .authorization
+                    .iter()
+                    .fold(request, |request, value| request.header("authorization", value))
+                    .body(body),
+            )
             .await
     }
 
@@ -134,8 +188,13 @@ impl SearchClient {
     async fn fields(&self, index: &str) -> Result<Option<Value>> {
         let response = self.request(Method::GET, &[index, "_mapping"], Vec::new()).await?;
         let found = response.json();
-        if self.spec.is_upsert && response.is_success() && found.as_object().is_some_and(|indexes| indexes.len() > 1) {
-            return Err(refused(format!("\"{index}\" stands for several indexes, so upserts would leave old documents behind")));
+        if self.spec.is_upsert
+            && response.is_success()
+            && found.as_object().is_some_and(|indexes| indexes.len() > 1)
+        {
+            return Err(refused(format!(
+                "\"{index}\" stands for several indexes, so upserts would leave old documents behind"
+            )));
         }
         match found.as_object().and_then(|indexes| indexes.values().next_back()?.get("mappings")) {
             None if found["error"]["type"] == "index_not_found_exception" => Ok(None),
@@ -150,16 +209,27 @@ impl SearchClient {
             None => {
                 let mut created = self.request(Method::PUT, &[index], b"{}".to_vec()).await?;
                 if !self.spec.has_key && reason(&created.json()["error"]).contains("data stream") {
-                    created = self.request(Method::PUT, &["_data_stream", index], Vec::new()).await?;
+                    created =
+                        self.request(Method::PUT, &["_data_stream", index], Vec::new()).await?;
                 }
                 self.fields(index).await?.ok_or_else(|| self.failure(&created))?
             }
         };
         if self.spec.has_key && known["_data_stream_timestamp"]["enabled"] == true {
-            return Err(refused(format!("\"{index}\" is a data stream, which needs type = 'append-only' without primary_key")));
+            return Err(refused(format!(
+                "\"{index}\" is a data stream, which needs type = 'append-only' without primary_key"
+            )));
         }
-        let Some(missing) = mapping::missing(&self.spec.properties, &known)? else { return Ok(known) };
-        let added = self.request(Method::PUT, &[index, "_mapping"], json!({ "properties": missing }).to_string().into()).await?;
+        let Some(missing) = mapping::missing(&self.spec.properties, &known)? else {
+            return Ok(known);
+        };
+        let added = self
+            .request(
+                Method::PUT,
+                &[index, "_mapping"],
+                json!({ "properties": missing }).to_string().into(),
+            )
+            .await?;
         self.fields(index).await?.filter(|_| added.is_success()).ok_or_else(|| self.failure(&added))
     }
 }
@@ -190,37 +260,71 @@ pub(crate) struct SearchWriter {
 
 impl SearchWriter {
     pub async fn open(sink: SinkWriterParams) -> Result<Self> {
-        Ok(SearchWriter { client: SearchClient::new(&sink.spec)?, sent_end: sink.log_end, sink, mappings: BTreeMap::new() })
+        Ok(SearchWriter {
+            client: SearchClient::new(&sink.spec)?,
+            sent_end: sink.log_end,
+            sink,
+            mappings: BTreeMap::new(),
+        })
     }
 
     /// Status 200 says nothing of the items.
-    fn outcome(&self, actions: &[BulkAction], response: &ServiceResponse) -> Result<SinkWriteOutcome> {
+    fn outcome(
+        &self,
+        actions: &[BulkAction],
+        response: &ServiceResponse,
+    ) -> Result<SinkWriteOutcome> {
         let found = response.json();
-        let Some(items) = found["items"].as_array().filter(|items| response.is_success() && items.len() == actions.len()) else {
-            let asked =
-                response.headers.get("retry-after").and_then(|value| crate::http::retry_after(value.to_str().ok()?, clock::unix_millis()));
+        let Some(items) = found["items"]
+            .as_array()
+            .filter(|items| response.is_success() && items.len() == actions.len())
+        else {
+            let asked = response.headers.get("retry-after").and_then(|value| {
+                crate::http::retry_after(value.to_str().ok()?, clock::unix_millis())
+            });
             let pause = asked.unwrap_or(OVERLOAD_PAUSE).min(crate::http::LONGEST_PAUSE);
             let error = self.client.failure(response);
-            return if response.status == 429 { Ok(SinkWriteOutcome::RetryAfter(pause, error)) } else { Err(error) };
+            return if response.status == 429 {
+                Ok(SinkWriteOutcome::RetryAfter(pause, error))
+            } else {
+                Err(error)
+            };
         };
         // The error of an ingest pipeline has no type of its own. It is about the row if the index takes other documents.
-        let is_taken = |item: &Value| ["index", "create"].iter().any(|name| matches!(item[name]["status"].as_u64(), Some(200..300 | 409)));
+        let is_taken = |item: &Value| {
+            ["index", "create"]
+                .iter()
+                .any(|name| matches!(item[name]["status"].as_u64(), Some(200..300 | 409)))
+        };
         let takes_others = self.client.spec.index.is_some() && items.iter().any(is_taken);
         let mut rejected = Vec::new();
         for (action, item) in actions.iter().zip(items) {
             let item = item.as_object().and_then(|item| item.values().next()).unwrap_or(item);
             let error = &item["error"];
             match item["status"].as_u64() {
-                Some(409) if stored_version(error) > Some(self.sink.version_at(self.sent_end, actions::VERSION_STEP)) => {
+                Some(409)
+                    if stored_version(error)
+                        > Some(self.sink.version_at(self.sent_end, actions::VERSION_STEP)) =>
+                {
                     rejected.push((action.row, rejection("another writer, such as a newer sink, has given the document a higher version")));
                 }
                 Some(200..300 | 409) => {}
-                Some(500) if error["type"] == "fail_processor_exception" => rejected.push((action.row, rejection(reason(error)))),
-                Some(404) if error.is_null() => {}
-                Some(400) if is_about_row(error) || takes_others && error["type"] == "illegal_argument_exception" => {
+                Some(500) if error["type"] == "fail_processor_exception" => {
                     rejected.push((action.row, rejection(reason(error))))
                 }
-                Some(429) => return Ok(SinkWriteOutcome::RetryAfter(OVERLOAD_PAUSE, self.client.http.error(reason(error)))),
+                Some(404) if error.is_null() => {}
+                Some(400)
+                    if is_about_row(error)
+                        || takes_others && error["type"] == "illegal_argument_exception" =>
+                {
+                    rejected.push((action.row, rejection(reason(error))))
+                }
+                Some(429) => {
+                    return Ok(SinkWriteOutcome::RetryAfter(
+                        OVERLOAD_PAUSE,
+                        self.client.http.error(reason(error)),
+                    ));
+                }
                 _ => return Err(self.client.http.error(reason(error))),
             }
         }
@@ -240,7 +344,9 @@ impl SinkWriter for SearchWriter {
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         self.sent_end = self.sent_end.max(changes.end);
-        self.mappings.retain(|_, (_, read_at)| self.client.spec.index.is_none() && read_at.elapsed() < MAPPING_LIFETIME);
+        self.mappings.retain(|_, (_, read_at)| {
+            self.client.spec.index.is_none() && read_at.elapsed() < MAPPING_LIFETIME
+        });
         for index in self.indexes(&changes) {
             if !self.mappings.contains_key(&index) {
                 let mapping = self.client.prepare(&index).await?;
@@ -253,7 +359,10 @@ impl SinkWriter for SearchWriter {
         while !rest.is_empty() {
             let mut body = Vec::new();
             let mut count = 0;
-            while let Some(action) = rest.get(count).filter(|action| count == 0 || body.len() + action.lines.len() <= limit) {
+            while let Some(action) = rest
+                .get(count)
+                .filter(|action| count == 0 || body.len() + action.lines.len() <= limit)
+            {
                 body.extend_from_slice(&action.lines);
                 count += 1;
             }

@@ -44,7 +44,11 @@ impl SimulatedProcess {
     /// A running process. `faults` is called with the name of every fault point that its tasks pass.
     pub fn new(faults: impl Fn(&str) -> InjectedFault + Send + Sync + 'static) -> Arc<Self> {
         let status = watch::channel(ProcessStatus::Running).0;
-        Arc::new(SimulatedProcess { status, clock_offset_micros: AtomicI64::new(0), faults: Box::new(faults) })
+        Arc::new(SimulatedProcess {
+            status,
+            clock_offset_micros: AtomicI64::new(0),
+            faults: Box::new(faults),
+        })
     }
 
     /// Freezes, resumes or kills it. A killed process stays killed.
@@ -104,7 +108,10 @@ pub(crate) fn clock_offset_micros() -> i64 {
 
 /// A fault point that may delay and fail. Does nothing outside a simulation.
 pub async fn fault_point(point: &str) -> io::Result<()> {
-    let Some(InjectedFault { delay, error }) = current().map(|process| (process.faults)(point)) else { return Ok(()) };
+    let Some(InjectedFault { delay, error }) = current().map(|process| (process.faults)(point))
+    else {
+        return Ok(());
+    };
     if !delay.is_zero() {
         clock::sleep(delay).await;
     }

@@ -28,5 +28,6 @@ pub fn is_dominant(rows: f64, other_rows: f64) -> bool {
 /// Restores the columns of the plan that this one replaces.
 fn with_schema(plan: LogicalPlan, schema: &DFSchemaRef) -> Result<LogicalPlan> {
     let columns = schema.columns().into_iter().map(Expr::Column).collect();
-    Projection::try_new_with_schema(columns, Arc::new(plan), schema.clone()).map(LogicalPlan::Projection)
+    Projection::try_new_with_schema(columns, Arc::new(plan), schema.clone())
+        .map(LogicalPlan::Projection)
 }

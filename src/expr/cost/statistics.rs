@@ -20,9 +20,18 @@ impl RelationStatistics {
     /// Each cluster has rows that are stored together. Columns beyond those of the schema are ignored.
     pub fn new(schema: &SchemaRef, rows: usize, clusters: &[RecordBatch]) -> Result<Self> {
         let sample = arrow::compute::concat_batches(schema, clusters)?;
-        let cluster_of = Vec::from_iter(clusters.iter().enumerate().flat_map(|(at, rows)| std::iter::repeat_n(at, rows.num_rows())));
+        let cluster_of = Vec::from_iter(
+            clusters
+                .iter()
+                .enumerate()
+                .flat_map(|(at, rows)| std::iter::repeat_n(at, rows.num_rows())),
+        );
         let rows = rows.max(1) as f64;
-        let distinct = sample.columns().iter().map(|values| distinct(values, &cluster_of, rows).unwrap_or(rows).clamp(1.0, rows)).collect();
+        let distinct = sample
+            .columns()
+            .iter()
+            .map(|values| distinct(values, &cluster_of, rows).unwrap_or(rows).clamp(1.0, rows))
+            .collect();
         Ok(RelationStatistics { rows, sample, distinct, leading_key: None })
     }
 }
@@ -50,11 +59,26 @@ mod tests {
     #[test]
     fn distinct_values_of_unique_clustered_and_repeating_columns() {
         let cluster = |at: i64| {
-            let column = |of: fn(i64) -> i64| ("c", Arc::new(Int64Array::from_iter_values((at * 10_000..).take(50).map(of))) as ArrayRef);
-            RecordBatch::try_from_iter([column(|row| row), column(|row| row / 10), column(|row| row % 7)]).unwrap()
+            let column = |of: fn(i64) -> i64| {
+                (
+                    "c",
+                    Arc::new(Int64Array::from_iter_values((at * 10_000..).take(50).map(of)))
+                        as ArrayRef,
+                )
+            };
+            RecordBatch::try_from_iter([
+                column(|row| row),
+                column(|row| row / 10),
+                column(|row| row % 7),
+            ])
+            .unwrap()
         };
         let clusters = Vec::from_iter((0..100).map(cluster));
-        let statistics = RelationStatistics::new(&clusters[0].schema(), 1_000_000, &clusters).unwrap();
-        assert_eq!(Vec::from_iter(statistics.distinct.iter().map(|count| count.round())), [1e6, 1e5, 7.0]);
+        let statistics =
+            RelationStatistics::new(&clusters[0].schema(), 1_000_000, &clusters).unwrap();
+        assert_eq!(
+            Vec::from_iter(statistics.distinct.iter().map(|count| count.round())),
+            [1e6, 1e5, 7.0]
+        );
     }
 }

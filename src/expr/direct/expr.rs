@@ -6,7 +6,9 @@ use crate::encode::column_name;
 use crate::errors::from_datafusion;
 use crate::guard::guarded;
 use crate::walk::WalkTree;
-use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, TimestampMicrosecondArray, UInt32Array};
+use arrow::array::{
+    ArrayRef, RecordBatch, RecordBatchOptions, TimestampMicrosecondArray, UInt32Array,
+};
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::Column;
@@ -39,19 +41,31 @@ pub struct DirectExpr {
 
 impl DirectExpr {
     /// `locate` resolves a column, and gives its type.
-    pub fn new(expr: &Expr, parameters: &[DataType], locate: &dyn Fn(&Column) -> Option<(DirectOperand, DataType)>) -> Result<Self> {
+    pub fn new(
+        expr: &Expr,
+        parameters: &[DataType],
+        locate: &dyn Fn(&Column) -> Option<(DirectOperand, DataType)>,
+    ) -> Result<Self> {
         let (mut operands, mut fields) = (Vec::new(), Vec::new());
         let numbered = expr.clone().map_up(|part| {
             let found = match &part {
                 Expr::Column(column) => locate(column),
                 Expr::Placeholder(parameter) => {
-                    let at = parameter.id[1..].parse::<usize>().ok().and_then(|number| number.checked_sub(1));
-                    at.and_then(|at| Some((DirectOperand::Parameter(at), parameters.get(at)?.clone())))
+                    let at = parameter.id[1..]
+                        .parse::<usize>()
+                        .ok()
+                        .and_then(|number| number.checked_sub(1));
+                    at.and_then(|at| {
+                        Some((DirectOperand::Parameter(at), parameters.get(at)?.clone()))
+                    })
                 }
-                Expr::ScalarFunction(call) if call.name() == "now" => Some((DirectOperand::Now, crate::pg_types::timestamptz())),
+                Expr::ScalarFunction(call) if call.name() == "now" => {
+                    Some((DirectOperand::Now, crate::pg_types::timestamptz()))
+                }
                 _ => return Ok(Transformed::no(part)),
             };
-            let (operand, of) = found.ok_or_else(|| datafusion::common::plan_datafusion_err!("{part} is not known"))?;
+            let (operand, of) = found
+                .ok_or_else(|| datafusion::common::plan_datafusion_err!("{part} is not known"))?;
             let at = operands.iter().position(|known| *known == operand).unwrap_or_else(|| {
                 fields.push(Field::new(column_name(operands.len()), of, true));
                 operands.push(operand);
@@ -61,7 +75,12 @@ impl DirectExpr {
         });
         let expr = numbered.and_then(|done| guarded(done.data)).map_err(from_datafusion)?;
         if let Expr::Column(_) = expr {
-            return Ok(DirectExpr { computed: None, operands, data_type: fields[0].data_type().clone(), subqueries: Vec::new() });
+            return Ok(DirectExpr {
+                computed: None,
+                operands,
+                data_type: fields[0].data_type().clone(),
+                subqueries: Vec::new(),
+            });
         }
         let schema = Arc::new(Schema::new(fields));
         let compiled = CompiledExpr::from_logical(&expr, &schema)?;
@@ -80,18 +99,29 @@ impl DirectExpr {
 
     /// Whether it certainly has the same value for all rows.
     pub fn is_constant(&self) -> bool {
-        self.operands.iter().all(|operand| matches!(operand, DirectOperand::Parameter(_) | DirectOperand::Now))
+        self.operands
+            .iter()
+            .all(|operand| matches!(operand, DirectOperand::Parameter(_) | DirectOperand::Now))
     }
 
     /// One value for each row. A parameter has one value, or one for each row. `subqueries` has the values of [`Self::subqueries`].
-    pub fn evaluate(&self, columns: &[ArrayRef], rows: usize, parameters: &[ArrayRef], subqueries: &[ArrayRef]) -> Result<ArrayRef> {
+    pub fn evaluate(
+        &self,
+        columns: &[ArrayRef],
+        rows: usize,
+        parameters: &[ArrayRef],
+        subqueries: &[ArrayRef],
+    ) -> Result<ArrayRef> {
         let value = |operand: &DirectOperand| match *operand {
             DirectOperand::Column(at) => Ok(columns[at].clone()),
             DirectOperand::Subquery(at) => Ok(subqueries[at].clone()),
-            DirectOperand::Now => {
-                Ok(Arc::new(TimestampMicrosecondArray::from_value(StatementTime::current().transaction as i64, rows).with_timezone("UTC"))
-                    as _)
-            }
+            DirectOperand::Now => Ok(Arc::new(
+                TimestampMicrosecondArray::from_value(
+                    StatementTime::current().transaction as i64,
+                    rows,
+                )
+                .with_timezone("UTC"),
+            ) as _),
             DirectOperand::Parameter(at) => match parameters.get(at) {
                 Some(given) if rows == given.len() => Ok(given.clone()),
                 Some(given) => {
@@ -101,7 +131,9 @@ impl DirectExpr {
                 None => Err(Error::internal("a parameter has no value")),
             },
         };
-        let Some((expr, schema)) = self.computed.as_deref() else { return value(&self.operands[0]) };
+        let Some((expr, schema)) = self.computed.as_deref() else {
+            return value(&self.operands[0]);
+        };
         let values = self.operands.iter().map(value).collect::<Result<_>>()?;
         expr.evaluate_strict(&RecordBatch::try_new_with_options(
             schema.clone(),

@@ -27,16 +27,23 @@ fn base64(bytes: &[u8]) -> String {
 fn from_base64(text: &str) -> Result<Vec<u8>> {
     let letters: String = text.chars().filter(|c| !matches!(c, ' ' | '\t' | '\n' | '\r')).collect();
     STANDARD.decode(letters).map_err(|e| match e {
-        DecodeError::InvalidByte(_, byte) if byte != b'=' => {
-            invalid(format!("invalid symbol \"{}\" found while decoding base64 sequence", byte as char))
-        }
-        _ => invalid("invalid base64 end sequence").with_hint("Input data is missing padding, is truncated, or is otherwise corrupted."),
+        DecodeError::InvalidByte(_, byte) if byte != b'=' => invalid(format!(
+            "invalid symbol \"{}\" found while decoding base64 sequence",
+            byte as char
+        )),
+        _ => invalid("invalid base64 end sequence")
+            .with_hint("Input data is missing padding, is truncated, or is otherwise corrupted."),
     })
 }
 
 fn from_hex(text: &str) -> Result<Vec<u8>> {
-    let letters: Vec<char> = text.chars().filter(|c| !matches!(c, ' ' | '\t' | '\n' | '\r')).collect();
-    let digit = |c: char| c.to_digit(16).map(|d| d as u8).ok_or_else(|| invalid(format!("invalid hexadecimal digit: \"{c}\"")));
+    let letters: Vec<char> =
+        text.chars().filter(|c| !matches!(c, ' ' | '\t' | '\n' | '\r')).collect();
+    let digit = |c: char| {
+        c.to_digit(16)
+            .map(|d| d as u8)
+            .ok_or_else(|| invalid(format!("invalid hexadecimal digit: \"{c}\"")))
+    };
     let digits = letters.into_iter().map(digit).collect::<Result<Vec<_>>>()?;
     if digits.len() % 2 == 1 {
         return Err(invalid("invalid hexadecimal data: odd number of digits"));
@@ -67,7 +74,9 @@ fn decode(text: &str, format: &str) -> Result<Vec<u8>> {
         "hex" => from_hex(text),
         "base64" => from_base64(text),
         // A leading `\x` does not select hex format here.
-        "escape" if text.starts_with("\\x") => Err(Error::user(SqlState::INVALID_TEXT, "invalid input syntax for type bytea")),
+        "escape" if text.starts_with("\\x") => {
+            Err(Error::user(SqlState::INVALID_TEXT, "invalid input syntax for type bytea"))
+        }
         "escape" => parse_bytes(text),
         _ => Err(invalid(format!("unrecognized encoding: \"{format}\""))),
     }
@@ -75,18 +84,25 @@ fn decode(text: &str, format: &str) -> Result<Vec<u8>> {
 
 fn utf8_only(name: &str) -> Result<()> {
     let known = ["utf8", "utf-8", "unicode"].iter().any(|n| n.eq_ignore_ascii_case(name));
-    let is_other =
-        ["latin", "win", "iso", "koi8", "euc", "sjis", "big5", "gb", "sql_ascii"].iter().any(|n| name.to_lowercase().starts_with(n));
+    let is_other = ["latin", "win", "iso", "koi8", "euc", "sjis", "big5", "gb", "sql_ascii"]
+        .iter()
+        .any(|n| name.to_lowercase().starts_with(n));
     match (known, is_other) {
         (true, _) => Ok(()),
-        (false, true) => Err(Error::unsupported(format!("encoding \"{name}\" is not supported")).with_hint("Texts are UTF8.")),
+        (false, true) => Err(Error::unsupported(format!("encoding \"{name}\" is not supported"))
+            .with_hint("Texts are UTF8.")),
         (false, false) => Err(invalid(format!("invalid encoding name \"{name}\""))),
     }
 }
 
 fn to_text<'a>(bytes: &'a [u8], encoding: &str) -> Result<&'a str> {
     utf8_only(encoding)?;
-    let wrong = |at: usize| Error::user(SqlState("22021"), format!("invalid byte sequence for encoding \"UTF8\": 0x{:02x}", bytes[at]));
+    let wrong = |at: usize| {
+        Error::user(
+            SqlState("22021"),
+            format!("invalid byte sequence for encoding \"UTF8\": 0x{:02x}", bytes[at]),
+        )
+    };
     let text = std::str::from_utf8(bytes).map_err(|e| wrong(e.valid_up_to()))?;
     match text.find('\0') {
         Some(at) => Err(wrong(at)),
@@ -95,7 +111,12 @@ fn to_text<'a>(bytes: &'a [u8], encoding: &str) -> Result<&'a str> {
 }
 
 fn index(at: i64, count: usize) -> Result<usize> {
-    let range = || Error::user(SqlState("2202E"), format!("index {at} out of valid range, 0..{}", count as i64 - 1));
+    let range = || {
+        Error::user(
+            SqlState("2202E"),
+            format!("index {at} out of valid range, 0..{}", count as i64 - 1),
+        )
+    };
     usize::try_from(at).ok().filter(|at| *at < count).ok_or_else(range)
 }
 
@@ -109,18 +130,29 @@ fn overlay(bytes: &[u8], new: &[u8], from: i32, count: i32) -> Result<Vec<u8>> {
     if from <= 0 {
         return Err(negative_length());
     }
-    let after = from.checked_add(count).ok_or_else(|| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "integer out of range"))?;
+    let after = from
+        .checked_add(count)
+        .ok_or_else(|| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "integer out of range"))?;
     Ok([slice(bytes, 1, Some(from - 1))?, new, slice(bytes, after, None)?].concat())
 }
 
 fn trimmed<'a>(bytes: &'a [u8], set: &[u8], start: bool, end: bool) -> &'a [u8] {
-    let from = if start { bytes.iter().position(|b| !set.contains(b)).unwrap_or(bytes.len()) } else { 0 };
-    let to = if end { bytes.iter().rposition(|b| !set.contains(b)).map_or(0, |at| at + 1) } else { bytes.len() };
+    let from =
+        if start { bytes.iter().position(|b| !set.contains(b)).unwrap_or(bytes.len()) } else { 0 };
+    let to = if end {
+        bytes.iter().rposition(|b| !set.contains(b)).map_or(0, |at| at + 1)
+    } else {
+        bytes.len()
+    };
     &bytes[from..to.max(from)]
 }
 
 fn position(bytes: &[u8], part: &[u8]) -> i32 {
-    if part.is_empty() { 1 } else { bytes.windows(part.len()).position(|w| w == part).map_or(0, |at| at as i32 + 1) }
+    if part.is_empty() {
+        1
+    } else {
+        bytes.windows(part.len()).position(|w| w == part).map_or(0, |at| at as i32 + 1)
+    }
 }
 
 pub(super) fn all() -> Vec<Overload> {
@@ -197,7 +229,11 @@ mod tests {
         for count in 0..200 {
             let bytes: Vec<u8> = (0..count).map(|i| (i * 37) as u8).collect();
             for format in ["hex", "base64", "escape"] {
-                assert_eq!(decode(&encode(&bytes, format).unwrap(), format).unwrap(), bytes, "{format}");
+                assert_eq!(
+                    decode(&encode(&bytes, format).unwrap(), format).unwrap(),
+                    bytes,
+                    "{format}"
+                );
             }
         }
         assert_eq!(base64(b"ab"), "YWI=");

@@ -1,7 +1,9 @@
 //! Date/time functions (Postgres' chapter 9.9). `extract` and related functions are in [`crate::dates`].
 
 use super::Overload;
-use super::kernel::{Bool, Date, Float8, Int4, Int8, Interval, Text, Time, Timestamp, Timestamptz, functions};
+use super::kernel::{
+    Bool, Date, Float8, Int4, Int8, Interval, Text, Time, Timestamp, Timestamptz, functions,
+};
 use crate::errors::from_arrow;
 use crate::operators::time::{move_moment, span};
 use arrow::datatypes::IntervalMonthDayNano;
@@ -51,7 +53,8 @@ fn age_from(later: i64, earlier: i64) -> IntervalMonthDayNano {
     if days < 0 {
         // Borrow the length of the earlier timestamp's month.
         let first = days_from_civil(y2, m2, 1).unwrap_or(0);
-        let next = days_from_civil(if m2 == 12 { y2 + 1 } else { y2 }, m2 % 12 + 1, 1).unwrap_or(first + 30);
+        let next = days_from_civil(if m2 == 12 { y2 + 1 } else { y2 }, m2 % 12 + 1, 1)
+            .unwrap_or(first + 30);
         (days, months) = (days + next - first, months - 1);
     }
     IntervalMonthDayNano::new(months as i32, days as i32, time * 1000)
@@ -67,21 +70,39 @@ fn day(year: i32, month: i32, day: i32) -> Result<i64> {
 
 fn clock(hour: i32, minute: i32, second: f64) -> Result<i64> {
     let micros = (second * 1e6).round_ties_even();
-    let is_good = (0..=24).contains(&hour) && (0..60).contains(&minute) && (0.0..=60e6).contains(&micros);
-    let total = is_good.then(|| (i64::from(hour) * 60 + i64::from(minute)) * 60 * SECOND + micros as i64);
-    let wrong = || overflow(format!("time field value out of range: {hour}:{minute:02}:{second:02}"));
+    let is_good =
+        (0..=24).contains(&hour) && (0..60).contains(&minute) && (0.0..=60e6).contains(&micros);
+    let total =
+        is_good.then(|| (i64::from(hour) * 60 + i64::from(minute)) * 60 * SECOND + micros as i64);
+    let wrong =
+        || overflow(format!("time field value out of range: {hour}:{minute:02}:{second:02}"));
     total.filter(|total| *total <= DAY).ok_or_else(wrong)
 }
 
-fn moment(year: i32, month: i32, day_of_month: i32, hour: i32, minute: i32, second: f64) -> Result<i64> {
+fn moment(
+    year: i32,
+    month: i32,
+    day_of_month: i32,
+    hour: i32,
+    minute: i32,
+    second: f64,
+) -> Result<i64> {
     let days = day(year, month, day_of_month)?;
-    days.checked_mul(DAY)
-        .and_then(|d| d.checked_add(clock(hour, minute, second).ok()?))
-        .ok_or_else(|| clock(hour, minute, second).err().unwrap_or_else(|| out_of_range("timestamp")))
+    days.checked_mul(DAY).and_then(|d| d.checked_add(clock(hour, minute, second).ok()?)).ok_or_else(
+        || clock(hour, minute, second).err().unwrap_or_else(|| out_of_range("timestamp")),
+    )
 }
 
 #[allow(clippy::too_many_arguments)]
-fn interval(years: i32, months: i32, weeks: i32, days: i32, hours: i32, minutes: i32, seconds: f64) -> Result<IntervalMonthDayNano> {
+fn interval(
+    years: i32,
+    months: i32,
+    weeks: i32,
+    days: i32,
+    hours: i32,
+    minutes: i32,
+    seconds: f64,
+) -> Result<IntervalMonthDayNano> {
     let wrong = || out_of_range("interval");
     if !seconds.is_finite() {
         return Err(wrong());
@@ -99,30 +120,42 @@ fn interval(years: i32, months: i32, weeks: i32, days: i32, hours: i32, minutes:
 
 /// Converts each 30 days to a month.
 fn justify_days(value: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
-    let (mut months, mut days) = (i64::from(value.months) + i64::from(value.days / 30), value.days % 30);
+    let (mut months, mut days) =
+        (i64::from(value.months) + i64::from(value.days / 30), value.days % 30);
     if months > 0 && days < 0 {
         (months, days) = (months - 1, days + 30);
     } else if months < 0 && days > 0 {
         (months, days) = (months + 1, days - 30);
     }
-    Ok(IntervalMonthDayNano::new(i32::try_from(months).map_err(|_| out_of_range("interval"))?, days, value.nanoseconds))
+    Ok(IntervalMonthDayNano::new(
+        i32::try_from(months).map_err(|_| out_of_range("interval"))?,
+        days,
+        value.nanoseconds,
+    ))
 }
 
 /// Converts each 24 hours to a day.
 fn justify_hours(value: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
     let day = DAY * 1000;
-    let (mut days, mut rest) = (i64::from(value.days) + value.nanoseconds / day, value.nanoseconds % day);
+    let (mut days, mut rest) =
+        (i64::from(value.days) + value.nanoseconds / day, value.nanoseconds % day);
     if days > 0 && rest < 0 {
         (days, rest) = (days - 1, rest + day);
     } else if days < 0 && rest > 0 {
         (days, rest) = (days + 1, rest - day);
     }
-    Ok(IntervalMonthDayNano::new(value.months, i32::try_from(days).map_err(|_| out_of_range("interval"))?, rest))
+    Ok(IntervalMonthDayNano::new(
+        value.months,
+        i32::try_from(days).map_err(|_| out_of_range("interval"))?,
+        rest,
+    ))
 }
 
 fn bin(stride: IntervalMonthDayNano, time: i64, origin: i64) -> Result<i64> {
     if stride.months != 0 {
-        return Err(Error::unsupported("timestamps cannot be binned into intervals containing months or years"));
+        return Err(Error::unsupported(
+            "timestamps cannot be binned into intervals containing months or years",
+        ));
     }
     let width = span(stride) / 1000;
     if width <= 0 {
@@ -164,9 +197,15 @@ fn overlaps(a: i64, b: i64, c: i64, d: i64) -> bool {
 
 /// Months and days move the wall clock; smaller units move the instant.
 pub(super) fn add_in(zone: Zone, instant: i64, by: IntervalMonthDayNano) -> Result<i64> {
-    let moved = |time: i64, by: IntervalMonthDayNano| move_moment(time, by, true).map_err(|_| out_of_range("timestamp"));
+    let moved = |time: i64, by: IntervalMonthDayNano| {
+        move_moment(time, by, true).map_err(|_| out_of_range("timestamp"))
+    };
     let calendar = IntervalMonthDayNano::new(by.months, by.days, 0);
-    let instant = if calendar == IntervalMonthDayNano::ZERO { instant } else { zone.to_instant(moved(zone.to_local(instant), calendar)?) };
+    let instant = if calendar == IntervalMonthDayNano::ZERO {
+        instant
+    } else {
+        zone.to_instant(moved(zone.to_local(instant), calendar)?)
+    };
     moved(instant, IntervalMonthDayNano::new(0, 0, by.nanoseconds))
 }
 
@@ -179,12 +218,24 @@ fn truncate_in(zone: Zone, field: &str, instant: i64) -> Result<i64> {
 }
 
 /// The interval with these sums of fields, divided by `count`.
-pub(super) fn interval_quotient(months: i64, days: i64, micros: i64, count: i64) -> Result<IntervalMonthDayNano> {
+pub(super) fn interval_quotient(
+    months: i64,
+    days: i64,
+    micros: i64,
+    count: i64,
+) -> Result<IntervalMonthDayNano> {
     let field = |sum: i64| i32::try_from(sum).map_err(|_| out_of_range("interval"));
-    let mut value =
-        crate::operators::time::divide(IntervalMonthDayNano::new(field(months)?, field(days)?, 0), count as f64).map_err(from_arrow)?;
-    let micros = if count == 1 { micros } else { (micros as f64 / count as f64).round_ties_even() as i64 };
-    value.nanoseconds = micros.checked_mul(1000).and_then(|n| n.checked_add(value.nanoseconds)).ok_or_else(|| out_of_range("interval"))?;
+    let mut value = crate::operators::time::divide(
+        IntervalMonthDayNano::new(field(months)?, field(days)?, 0),
+        count as f64,
+    )
+    .map_err(from_arrow)?;
+    let micros =
+        if count == 1 { micros } else { (micros as f64 / count as f64).round_ties_even() as i64 };
+    value.nanoseconds = micros
+        .checked_mul(1000)
+        .and_then(|n| n.checked_add(value.nanoseconds))
+        .ok_or_else(|| out_of_range("interval"))?;
     Ok(value)
 }
 
@@ -265,18 +316,33 @@ mod tests {
 
     #[test]
     fn ages_are_counted_in_months_and_days() {
-        assert_eq!(age(at(2024, 3, 1), at(2024, 1, 15)).unwrap(), IntervalMonthDayNano::new(1, 17, 0));
-        assert_eq!(age(at(2024, 1, 15), at(2024, 3, 1)).unwrap(), IntervalMonthDayNano::new(-1, -17, 0));
-        assert_eq!(age(at(2001, 4, 10), at(1957, 6, 13)).unwrap(), IntervalMonthDayNano::new(43 * 12 + 9, 27, 0));
+        assert_eq!(
+            age(at(2024, 3, 1), at(2024, 1, 15)).unwrap(),
+            IntervalMonthDayNano::new(1, 17, 0)
+        );
+        assert_eq!(
+            age(at(2024, 1, 15), at(2024, 3, 1)).unwrap(),
+            IntervalMonthDayNano::new(-1, -17, 0)
+        );
+        assert_eq!(
+            age(at(2001, 4, 10), at(1957, 6, 13)).unwrap(),
+            IntervalMonthDayNano::new(43 * 12 + 9, 27, 0)
+        );
     }
 
     #[test]
     fn moments_fall_into_bins() {
         let quarter = IntervalMonthDayNano::new(0, 0, 900 * SECOND * 1000);
         let time = at(2020, 2, 11) + (15 * 3600 + 44 * 60 + 17) * SECOND;
-        assert_eq!(bin(quarter, time, at(2001, 1, 1)).unwrap(), at(2020, 2, 11) + (15 * 3600 + 30 * 60) * SECOND);
+        assert_eq!(
+            bin(quarter, time, at(2001, 1, 1)).unwrap(),
+            at(2020, 2, 11) + (15 * 3600 + 30 * 60) * SECOND
+        );
         assert_eq!(bin(quarter, -1, 0).unwrap(), -900 * SECOND);
-        assert!(bin(IntervalMonthDayNano::new(1, 0, 0), 0, 0).is_err() && bin(IntervalMonthDayNano::ZERO, 0, 0).is_err());
+        assert!(
+            bin(IntervalMonthDayNano::new(1, 0, 0), 0, 0).is_err()
+                && bin(IntervalMonthDayNano::ZERO, 0, 0).is_err()
+        );
     }
 
     #[test]

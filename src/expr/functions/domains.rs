@@ -24,18 +24,35 @@ pub fn check(values: &ArrayRef, of: &DataType, condition: &[u8], message: &str) 
         (values.logical_null_count(), "23502")
     } else {
         let rows = RecordBatch::try_from_iter_with_nullable([("value", values.clone(), true)])?;
-        (CompiledExpr::compile(condition, rows.schema_ref())?.evaluate_strict(&rows)?.as_boolean().false_count(), "23514")
+        (
+            CompiledExpr::compile(condition, rows.schema_ref())?
+                .evaluate_strict(&rows)?
+                .as_boolean()
+                .false_count(),
+            "23514",
+        )
     };
     if violations == 0 { Ok(()) } else { Err(Error::user(SqlState(state), message)) }
 }
 
 fn checked(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let values = column(call, 0)?;
-    check(&values, call.args[1].data_type(), call.args[2].as_binary::<i32>().value(0), call.args[3].as_string::<i32>().value(0))?;
+    check(
+        &values,
+        call.args[1].data_type(),
+        call.args[2].as_binary::<i32>().value(0),
+        call.args[3].as_string::<i32>().value(0),
+    )?;
     Ok(values)
 }
 
 pub(super) fn all() -> Vec<Overload> {
     let args = &[ArgType::Any, ArgType::Any, ArgType::Bytea, ArgType::Text];
-    vec![Overload { name: CHECKED, args, variadic: false, returns: ResultType::Like, kernel: checked }]
+    vec![Overload {
+        name: CHECKED,
+        args,
+        variadic: false,
+        returns: ResultType::Like,
+        kernel: checked,
+    }]
 }

@@ -15,7 +15,8 @@ const GREGORIAN_TICKS: u64 = 122_192_928_000_000_000;
 
 /// Whether a function belongs to one of them. It then counts as part of the schema `public`, and a user's function of its name comes first.
 pub fn has_function(name: &str) -> bool {
-    static NAMES: LazyLock<Vec<&str>> = LazyLock::new(|| all().iter().map(|overload| overload.name).chain(["l2_norm"]).collect());
+    static NAMES: LazyLock<Vec<&str>> =
+        LazyLock::new(|| all().iter().map(|overload| overload.name).chain(["l2_norm"]).collect());
     NAMES.contains(&name)
 }
 
@@ -24,9 +25,12 @@ fn digest(data: &[u8], key: Option<&[u8]>, algorithm: &str) -> Result<Vec<u8>> {
     macro_rules! with {
         ($hash:ty) => {
             match key {
-                Some(key) => {
-                    Hmac::<$hash>::new_from_slice(key).expect("a key has any length").chain_update(data).finalize().into_bytes().to_vec()
-                }
+                Some(key) => Hmac::<$hash>::new_from_slice(key)
+                    .expect("a key has any length")
+                    .chain_update(data)
+                    .finalize()
+                    .into_bytes()
+                    .to_vec(),
                 None => <$hash>::digest(data).to_vec(),
             }
         };
@@ -43,8 +47,11 @@ fn digest(data: &[u8], key: Option<&[u8]>, algorithm: &str) -> Result<Vec<u8>> {
         "blake2s" if key.is_none() => blake2::Blake2s256::digest(data).to_vec(),
         "blake3" if key.is_none() => blake3::hash(data).as_bytes().to_vec(),
         _ => {
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("unknown hash algorithm \"{algorithm}\""))
-                .with_hint("Use md5, sha1, sha224, sha256, sha384 or sha512."));
+            return Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("unknown hash algorithm \"{algorithm}\""),
+            )
+            .with_hint("Use md5, sha1, sha224, sha256, sha384 or sha512."));
         }
     })
 }
@@ -69,7 +76,8 @@ pub(super) fn random_uuid() -> [u8; 16] {
 /// The multicast bit says that the node is random, and no hardware address.
 fn time_uuid() -> [u8; 16] {
     let time = (clock::unix_millis() * 10_000 + GREGORIAN_TICKS).to_be_bytes();
-    let mut bytes = uuid(1, [4, 5, 6, 7, 2, 3, 0, 1].map(|at| time[at]).into_iter().chain(random_bytes()));
+    let mut bytes =
+        uuid(1, [4, 5, 6, 7, 2, 3, 0, 1].map(|at| time[at]).into_iter().chain(random_bytes()));
     bytes[10] |= 1;
     bytes
 }

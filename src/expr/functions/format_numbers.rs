@@ -57,9 +57,12 @@ fn parse(pattern: &str) -> Result<NumberTemplate> {
             rest = after;
             continue;
         }
-        let word = ["EEEE", "FM", "MI", "PL", "PR", "RN", "SG", "TH", "B", "C", "D", "G", "L", "S", "V"]
-            .into_iter()
-            .find(|w| rest.get(..w.len()).is_some_and(|r| r == *w || r == w.to_ascii_lowercase()));
+        let word =
+            ["EEEE", "FM", "MI", "PL", "PR", "RN", "SG", "TH", "B", "C", "D", "G", "L", "S", "V"]
+                .into_iter()
+                .find(|w| {
+                    rest.get(..w.len()).is_some_and(|r| r == *w || r == w.to_ascii_lowercase())
+                });
         let small = first.is_ascii_lowercase();
         rest = &rest[word.map_or(first.len_utf8(), str::len)..];
         match word {
@@ -74,7 +77,9 @@ fn parse(pattern: &str) -> Result<NumberTemplate> {
             Some("L") => t.items.push(NumberToken::Text(" ".into())),
             Some("G") => t.items.push(NumberToken::Comma),
             Some("D") if behind_point => return Err(wrong("multiple decimal points")),
-            Some("S") if t.items.contains(&NumberToken::Sign("S")) => return Err(wrong("cannot use \"S\" twice")),
+            Some("S") if t.items.contains(&NumberToken::Sign("S")) => {
+                return Err(wrong("cannot use \"S\" twice"));
+            }
             Some("D") => {
                 t.items.push(NumberToken::Point);
                 behind_point = true;
@@ -145,7 +150,10 @@ fn format_float(pattern: &str, value: f64, certain: usize) -> Result<String> {
     let before = format!("{:.0}", value.abs()).len();
     let mut suffix = Vec::new();
     while value.is_finite() && !t.scientific && t.after > certain.saturating_sub(before) {
-        let Some(last) = t.items.iter().rposition(|item| matches!(item, NumberToken::Digit { .. })) else { break };
+        let Some(last) = t.items.iter().rposition(|item| matches!(item, NumberToken::Digit { .. }))
+        else {
+            break;
+        };
         suffix.extend(t.items.drain(last + 1..).rev());
         // A removed `0` still keeps the zeros before it under FM.
         if t.items.remove(last) == (NumberToken::Digit { zero: true })
@@ -171,14 +179,19 @@ fn fill(t: &NumberTemplate, number: &dyn Fn(usize) -> String, as_double: f64) ->
         let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
         let exponent: i32 = exponent.parse().unwrap_or(0);
         let sign = if as_double < 0.0 { "" } else { " " };
-        return format!("{sign}{mantissa}e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs());
+        return format!(
+            "{sign}{mantissa}e{}{:02}",
+            if exponent < 0 { '-' } else { '+' },
+            exponent.abs()
+        );
     }
     let text = match t.shift {
         // The digits after V come from the fraction.
         Some(shift) => number(shift).replace('.', ""),
         None => number(t.after),
     };
-    let (negative, unsigned) = text.strip_prefix('-').map_or((false, text.as_str()), |rest| (true, rest));
+    let (negative, unsigned) =
+        text.strip_prefix('-').map_or((false, text.as_str()), |rest| (true, rest));
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
     let whole = whole.trim_start_matches('0');
     let negative = negative && (!whole.is_empty() || fraction.bytes().any(|d| d != b'0'));
@@ -204,12 +217,20 @@ impl NumberWriter<'_> {
             .position(|i| *i == NumberToken::Digit { zero: true });
         // A zero before the point is written where nothing follows it.
         let mut after_point = t.items.iter().skip_while(|i| **i != NumberToken::Point);
-        let is_bare = t.plain && self.fraction.bytes().all(|d| d == b'0') && after_point.all(|i| *i != NumberToken::Digit { zero: true });
-        let needed = if self.whole.is_empty() && (t.after == 0 || is_bare) { 1 } else { self.whole.len() };
+        let is_bare = t.plain
+            && self.fraction.bytes().all(|d| d == b'0')
+            && after_point.all(|i| *i != NumberToken::Digit { zero: true });
+        let needed =
+            if self.whole.is_empty() && (t.after == 0 || is_bare) { 1 } else { self.whole.len() };
         let first = t.before.saturating_sub(needed).min(zeros_from.unwrap_or(usize::MAX));
-        let own_sign = t.items.iter().any(|i| matches!(i, NumberToken::Sign(s) if *s != "S")) || t.brackets;
+        let own_sign =
+            t.items.iter().any(|i| matches!(i, NumberToken::Sign(s) if *s != "S")) || t.brackets;
         let place_of_s = t.items.iter().position(|i| *i == NumberToken::Sign("S"));
-        let first_digit = t.items.iter().position(|i| matches!(i, NumberToken::Digit { .. } | NumberToken::Point)).unwrap_or(0);
+        let first_digit = t
+            .items
+            .iter()
+            .position(|i| matches!(i, NumberToken::Digit { .. } | NumberToken::Point))
+            .unwrap_or(0);
         let s_behind = place_of_s.is_some_and(|at| at > first_digit);
         // The fractional digits that FM keeps.
         let kept = {
@@ -248,7 +269,9 @@ impl NumberWriter<'_> {
         for item in &t.items {
             match item {
                 NumberToken::Text(text) => out.push_str(text),
-                NumberToken::Sign("S") if s_behind => out.push(if self.negative { '-' } else { '+' }),
+                NumberToken::Sign("S") if s_behind => {
+                    out.push(if self.negative { '-' } else { '+' })
+                }
                 NumberToken::Sign("SG") => out.push(if self.negative { '-' } else { '+' }),
                 NumberToken::Sign("MI") if self.negative => out.push('-'),
                 NumberToken::Sign("PL") if !self.negative => out.push('+'),
@@ -256,13 +279,17 @@ impl NumberWriter<'_> {
                 NumberToken::Sign(_) => {}
                 NumberToken::Ordinal(large) => {
                     if !self.negative && t.after == 0 {
-                        out.push_str(super::format_times::ordinal(if self.whole.is_empty() { "0" } else { self.whole }, *large));
+                        out.push_str(super::format_times::ordinal(
+                            if self.whole.is_empty() { "0" } else { self.whole },
+                            *large,
+                        ));
                     }
                 }
                 NumberToken::Comma if begun => out.push(','),
                 NumberToken::Comma if !t.plain => out.push(' '),
                 NumberToken::Comma => {}
-                NumberToken::Point | NumberToken::Digit { .. } if self.whole == "NaN" && !is_overflow && place >= t.before => {}
+                NumberToken::Point | NumberToken::Digit { .. }
+                    if self.whole == "NaN" && !is_overflow && place >= t.before => {}
                 NumberToken::Point if t.after == 0 && !is_overflow && t.plain => {}
                 NumberToken::Point => {
                     begin(&mut out, &mut begun);
@@ -278,7 +305,9 @@ impl NumberWriter<'_> {
                         }
                     } else {
                         begin(&mut out, &mut begun);
-                        let digit = (place + self.whole.len()).checked_sub(t.before).and_then(|at| self.whole.as_bytes().get(at));
+                        let digit = (place + self.whole.len())
+                            .checked_sub(t.before)
+                            .and_then(|at| self.whole.as_bytes().get(at));
                         out.push(digit.map_or('0', |d| *d as char));
                     }
                     place += 1;
@@ -335,7 +364,11 @@ pub(crate) fn to_number(text: &str, pattern: &str) -> Result<Numeric> {
         // A sign may stand before any digit.
         let trimmed = rest.trim_start();
         if let (false, Some(sign)) = (
-            !number.is_empty() || matches!(item, NumberToken::Text(_) | NumberToken::Comma | NumberToken::Ordinal(_)),
+            !number.is_empty()
+                || matches!(
+                    item,
+                    NumberToken::Text(_) | NumberToken::Comma | NumberToken::Ordinal(_)
+                ),
             trimmed.strip_prefix(['-', '+', '<']),
         ) {
             negative |= trimmed.starts_with(['-', '<']);
@@ -364,9 +397,11 @@ pub(crate) fn to_number(text: &str, pattern: &str) -> Result<Numeric> {
             }
             NumberToken::Comma => rest = rest.strip_prefix(',').unwrap_or(rest),
             // Each character skips one that is not part of the number.
-            NumberToken::Text(literal) => {
-                literal.chars().for_each(|_| rest = rest.strip_prefix(|c: char| !c.is_ascii_digit() && !".,+-".contains(c)).unwrap_or(rest))
-            }
+            NumberToken::Text(literal) => literal.chars().for_each(|_| {
+                rest = rest
+                    .strip_prefix(|c: char| !c.is_ascii_digit() && !".,+-".contains(c))
+                    .unwrap_or(rest)
+            }),
             NumberToken::Sign(_) => {}
             NumberToken::Ordinal(_) => rest = rest.get(2..).unwrap_or(""),
         }
@@ -376,13 +411,18 @@ pub(crate) fn to_number(text: &str, pattern: &str) -> Result<Numeric> {
     if !number.bytes().any(|b| b.is_ascii_digit()) {
         return Err(Error::user(
             SqlState::INVALID_TEXT,
-            format!("invalid input syntax for type numeric: \"{}\"", if number.is_empty() { " " } else { &number }),
+            format!(
+                "invalid input syntax for type numeric: \"{}\"",
+                if number.is_empty() { " " } else { &number }
+            ),
         ));
     }
     let value = Numeric::parse(&number)?;
     let value = if negative { value.negated() } else { value };
     Ok(match t.shift {
-        Some(shift) => value.multiply(&Numeric::from(10).power(&Numeric::from(-(shift as i64)))?)?,
+        Some(shift) => {
+            value.multiply(&Numeric::from(10).power(&Numeric::from(-(shift as i64)))?)?
+        }
         None => value,
     })
 }
@@ -443,7 +483,11 @@ mod tests {
             ("0.0004859", "9.99EEEE", " 4.86e-04"),
         ] {
             let number = Numeric::parse(value).unwrap();
-            assert_eq!(format(pattern, &|d| decimal(&number, d), value.parse().unwrap()).unwrap(), expected, "{value} {pattern}");
+            assert_eq!(
+                format(pattern, &|d| decimal(&number, d), value.parse().unwrap()).unwrap(),
+                expected,
+                "{value} {pattern}"
+            );
         }
     }
 
@@ -455,7 +499,11 @@ mod tests {
             ("<564646.654564>", "999999.999999PR", "-564646.654564"),
             ("5.01-", "9.99MI", "-5.01"),
         ] {
-            assert_eq!(to_number(text, pattern).unwrap(), Numeric::parse(expected).unwrap(), "{text}");
+            assert_eq!(
+                to_number(text, pattern).unwrap(),
+                Numeric::parse(expected).unwrap(),
+                "{text}"
+            );
         }
     }
 }

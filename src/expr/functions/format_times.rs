@@ -23,10 +23,18 @@ struct TimeFields {
 
 impl TimeFields {
     fn of_moment(time: i64, zone: Option<Zone>) -> Self {
-        let (time, zone) = (zone.map_or(time, |zone| zone.to_local(time)), zone.map(|zone| (zone, time)));
+        let (time, zone) =
+            (zone.map_or(time, |zone| zone.to_local(time)), zone.map(|zone| (zone, time)));
         let days = time.div_euclid(DAY);
         let (year, month, day) = civil_from_days(days);
-        TimeFields { year, month: month.into(), day: day.into(), micros: time.rem_euclid(DAY), date: Some(days), zone }
+        TimeFields {
+            year,
+            month: month.into(),
+            day: day.into(),
+            micros: time.rem_euclid(DAY),
+            date: Some(days),
+            zone,
+        }
     }
 
     fn offset(&self) -> i32 {
@@ -102,12 +110,15 @@ fn format(fields: &TimeFields, items: &[TimeToken]) -> Result<String> {
 
 fn field(f: &TimeFields, name: &str, plain: bool) -> Result<Cow<'static, str>> {
     let time = f.micros;
-    let (hour, minute, second) = (time / SECOND / 3600, time / SECOND / 60 % 60, time / SECOND % 60);
+    let (hour, minute, second) =
+        (time / SECOND / 3600, time / SECOND / 60 % 60, time / SECOND % 60);
     let number = |value: i64, width: usize| {
         let width = if plain { 0 } else { width + usize::from(value < 0) };
         Ok(Cow::Owned(format!("{value:0width$}")))
     };
-    let word = |word: &str, width: usize| Ok(Cow::Owned(if plain { word.to_owned() } else { format!("{word:<width$}") }));
+    let word = |word: &str, width: usize| {
+        Ok(Cow::Owned(if plain { word.to_owned() } else { format!("{word:<width$}") }))
+    };
     if f.date.is_none()
         && !matches!(
             name,
@@ -133,17 +144,26 @@ fn field(f: &TimeFields, name: &str, plain: bool) -> Result<Cow<'static, str>> {
         )
         && !name.starts_with(['Y', 'F'])
     {
-        return Err(Error::user(SqlState::INVALID_DATETIME, "invalid format specification for an interval value")
-            .with_hint("Intervals are not tied to specific calendar dates."));
+        return Err(Error::user(
+            SqlState::INVALID_DATETIME,
+            "invalid format specification for an interval value",
+        )
+        .with_hint("Intervals are not tied to specific calendar dates."));
     }
     let month = MONTHS[(f.month - 1).clamp(0, 11) as usize];
     let day = DAYS[f.weekday() as usize % 7];
     let dotted = |name: &str, word: &'static str| {
-        if name.contains('.') { Cow::Owned(format!("{}.{}.", &word[..1], &word[1..])) } else { Cow::Borrowed(word) }
+        if name.contains('.') {
+            Cow::Owned(format!("{}.{}.", &word[..1], &word[1..]))
+        } else {
+            Cow::Borrowed(word)
+        }
     };
     let year = if f.date.is_some() { shown_year(f.year) } else { f.year };
     match name {
-        "AM" | "PM" | "A.M." | "P.M." => Ok(dotted(name, if hour.rem_euclid(24) >= 12 { "PM" } else { "AM" })),
+        "AM" | "PM" | "A.M." | "P.M." => {
+            Ok(dotted(name, if hour.rem_euclid(24) >= 12 { "PM" } else { "AM" }))
+        }
         "AD" | "BC" | "A.D." | "B.C." => Ok(dotted(name, if f.year <= 0 { "BC" } else { "AD" })),
         "HH24" => number(hour, 2),
         "HH12" | "HH" => number(if hour % 12 == 0 { 12 } else { hour % 12 }, 2),
@@ -186,8 +206,15 @@ fn field(f: &TimeFields, name: &str, plain: bool) -> Result<Cow<'static, str>> {
         "J" => Ok((f.date.unwrap_or(0) + 2_440_588).to_string().into()),
         "Q" => Ok(((f.month - 1) / 3 + 1).to_string().into()),
         "RM" if f.month == 0 => word(["I", "", "XII"][(f.year.signum() + 1) as usize], 4),
-        "RM" => word(ROMAN[(if f.month < 0 { f.month } else { f.month - 1 }).rem_euclid(12) as usize], 4),
-        "TZ" => Ok(f.zone.map(|(zone, instant)| zone.abbreviation_at(instant)).unwrap_or_default().into()),
+        "RM" => word(
+            ROMAN[(if f.month < 0 { f.month } else { f.month - 1 }).rem_euclid(12) as usize],
+            4,
+        ),
+        "TZ" => Ok(f
+            .zone
+            .map(|(zone, instant)| zone.abbreviation_at(instant))
+            .unwrap_or_default()
+            .into()),
         "OF" => Ok(offset_text(f.offset() / 60 * 60).into()),
         "TZH" => Ok(offset_text(f.offset())[..3].to_owned().into()),
         "TZM" => Ok(format!("{:02}", f.offset().abs() / 60 % 60).into()),
@@ -219,9 +246,13 @@ fn moment_text(time: i64, zone: Option<Zone>, pattern: &str) -> Result<Option<St
         let items = template(pattern);
         let text = format(&TimeFields::of_moment(time, zone), &items)?;
         let is_of_date = |name: &str| {
-            name.starts_with(['Y', 'D', 'I', 'W', 'Q', 'J', 'C', 'R']) || ["MM", "MON", "Mon", "MONTH", "Month"].contains(&name)
+            name.starts_with(['Y', 'D', 'I', 'W', 'Q', 'J', 'C', 'R'])
+                || ["MM", "MON", "Mon", "MONTH", "Month"].contains(&name)
         };
-        if items.iter().all(|item| !matches!(item, TimeToken::Field { name, .. } if !is_of_date(name))) {
+        if items
+            .iter()
+            .all(|item| !matches!(item, TimeToken::Field { name, .. } if !is_of_date(name)))
+        {
             *last = (pattern.to_owned(), day, text.clone());
         }
         Ok(Some(text))
@@ -245,7 +276,9 @@ mod tests {
 
     fn at(text: &str) -> i64 {
         use arrow::array::AsArray;
-        let column = eddyline_types::value_parse::parse_column(&crate::pg_types::TIMESTAMP, &[Some(text)]).unwrap();
+        let column =
+            eddyline_types::value_parse::parse_column(&crate::pg_types::TIMESTAMP, &[Some(text)])
+                .unwrap();
         column.as_primitive::<arrow::datatypes::TimestampMicrosecondType>().value(0)
     }
 

@@ -1,7 +1,12 @@
 //! Functions of JSONB (Postgres' chapter 9.16).
 
-use super::json_modify::{PathEdit, concat, edit_at_path, invalid, padded, strings, without_element, without_keys, without_nulls};
-use super::kernel::{Bool, Bytea, Emit, Int4, Jsonb, JsonbList, KernelCall, KernelType, Text, TextList, functions};
+use super::json_modify::{
+    PathEdit, concat, edit_at_path, invalid, padded, strings, without_element, without_keys,
+    without_nulls,
+};
+use super::kernel::{
+    Bool, Bytea, Emit, Int4, Jsonb, JsonbList, KernelCall, KernelType, Text, TextList, functions,
+};
 use super::types::ArgType;
 use super::{Overload, ResultType};
 use arrow::array::{Array, ArrayRef, AsArray, LargeBinaryBuilder};
@@ -48,10 +53,18 @@ fn write(column: &TextColumn<'_>, array: &dyn Array, row: usize, out: &mut Vec<u
         TextColumn::Json(values) => out.extend_from_slice(values.value(row)),
         TextColumn::JsonText(values) => out.extend(json::parse(values.value(row))?),
         TextColumn::Utf8(values) => string(values.value(row), out),
-        TextColumn::Int(_) | TextColumn::Decimal(..) | TextColumn::Numeric(..) | TextColumn::Float32(_) | TextColumn::Float64(_) => {
+        TextColumn::Int(_)
+        | TextColumn::Decimal(..)
+        | TextColumn::Numeric(..)
+        | TextColumn::Float32(_)
+        | TextColumn::Float64(_) => {
             let text = column.text(row);
             // JSON numbers cannot represent NaN or infinity.
-            if text.ends_with(|c: char| c.is_ascii_digit()) { number(&text, out)? } else { string(&text, out) }
+            if text.ends_with(|c: char| c.is_ascii_digit()) {
+                number(&text, out)?
+            } else {
+                string(&text, out)
+            }
         }
         TextColumn::Timestamp(..) => string(&timestamp_text(column, row), out),
         TextColumn::List(list, element) => {
@@ -66,13 +79,20 @@ fn write(column: &TextColumn<'_>, array: &dyn Array, row: usize, out: &mut Vec<u
         TextColumn::Map(maps, parts) => {
             let mut object = ObjectBuilder::default();
             for at in maps.value_offsets()[row] as usize..maps.value_offsets()[row + 1] as usize {
-                write(&parts[1], maps.values().as_struct().column(1), at, object.value(parts[0].text(at)))?;
+                write(
+                    &parts[1],
+                    maps.values().as_struct().column(1),
+                    at,
+                    object.value(parts[0].text(at)),
+                )?;
             }
             object.write(out)?;
         }
         TextColumn::Struct(parts, fields) => {
             let mut object = ObjectBuilder::default();
-            for ((field, part), name) in fields.iter().zip(parts.columns()).zip(parts.column_names()) {
+            for ((field, part), name) in
+                fields.iter().zip(parts.columns()).zip(parts.column_names())
+            {
                 write(field, part.as_ref(), row, object.value(name))?;
             }
             object.write(out)?;
@@ -114,7 +134,9 @@ fn element(json: Json<'_>, at: i32) -> Option<Json<'_>> {
 fn has(json: Json<'_>, key: &str) -> bool {
     match json.kind() {
         json::JsonKind::Object => json.get(key).is_some(),
-        json::JsonKind::Array => json.elements().any(|e| e.kind() == json::JsonKind::String && e.text() == key),
+        json::JsonKind::Array => {
+            json.elements().any(|e| e.kind() == json::JsonKind::String && e.text() == key)
+        }
         json::JsonKind::String => json.text() == key,
         _ => false,
     }
@@ -129,8 +151,12 @@ fn elements<'a>(json: Json<'a>, name: &str) -> Result<Vec<Json<'a>>> {
 }
 
 /// A value for each row, written by a function that may also be given NULLs.
-fn each_row(call: &KernelCall<'_>, value: impl Fn(&[JsonColumn<'_>], usize, &mut Vec<u8>) -> Result<()>) -> Result<ArrayRef> {
-    let columns: Vec<JsonColumn<'_>> = call.args.iter().map(|a| JsonColumn::new(a.as_ref())).collect();
+fn each_row(
+    call: &KernelCall<'_>,
+    value: impl Fn(&[JsonColumn<'_>], usize, &mut Vec<u8>) -> Result<()>,
+) -> Result<ArrayRef> {
+    let columns: Vec<JsonColumn<'_>> =
+        call.args.iter().map(|a| JsonColumn::new(a.as_ref())).collect();
     let mut out = LargeBinaryBuilder::with_capacity(call.rows, call.rows * 16);
     let mut bytes = Vec::new();
     for row in 0..call.rows {
@@ -155,8 +181,9 @@ fn build_array(call: &KernelCall<'_>) -> Result<ArrayRef> {
 
 fn build_object(call: &KernelCall<'_>) -> Result<ArrayRef> {
     if call.args.len() % 2 == 1 {
-        return Err(invalid("argument list must have even number of elements")
-            .with_hint("The arguments of jsonb_build_object() must consist of alternating keys and values."));
+        return Err(invalid("argument list must have even number of elements").with_hint(
+            "The arguments of jsonb_build_object() must consist of alternating keys and values.",
+        ));
     }
     each_row(call, |columns, row, out| {
         let mut object = ObjectBuilder::default();
@@ -216,7 +243,8 @@ fn extract_path<'a>(call: &'a KernelCall<'_>) -> Result<Vec<Option<Json<'a>>>> {
         if (0..call.args.len()).any(|i| call.is_null(i, row)) {
             return None;
         }
-        let steps = (1..call.args.len()).map(|i| call.args[i].as_string::<i32>().value(call.at(i, row)));
+        let steps =
+            (1..call.args.len()).map(|i| call.args[i].as_string::<i32>().value(call.at(i, row)));
         Json(values.value(call.at(0, row))).at_path(steps)
     });
     Ok(found.collect())
@@ -225,7 +253,9 @@ fn extract_path<'a>(call: &'a KernelCall<'_>) -> Result<Vec<Option<Json<'a>>>> {
 fn object_of(keys: &ArrayRef, values: impl Iterator<Item = Option<String>>) -> Result<Vec<u8>> {
     let mut object = ObjectBuilder::default();
     for (key, value) in strings(keys).zip(values) {
-        let key = key.ok_or_else(|| Error::user(SqlState::NULL_NOT_ALLOWED, "null value not allowed for object key"))?;
+        let key = key.ok_or_else(|| {
+            Error::user(SqlState::NULL_NOT_ALLOWED, "null value not allowed for object key")
+        })?;
         match value {
             Some(text) => string(&text, object.value(key)),
             None => object.push(key, json::NULL),
@@ -239,7 +269,8 @@ fn object_of_pairs(list: &ArrayRef) -> Result<Vec<u8>> {
         return Err(Error::user(SqlState("2202E"), "array must have even number of elements"));
     }
     let texts: Vec<Option<&str>> = strings(list).collect();
-    let keys: ArrayRef = Arc::new(texts.iter().step_by(2).copied().collect::<arrow::array::StringArray>());
+    let keys: ArrayRef =
+        Arc::new(texts.iter().step_by(2).copied().collect::<arrow::array::StringArray>());
     object_of(&keys, texts.iter().skip(1).step_by(2).map(|t| t.map(str::to_owned)))
 }
 
@@ -316,7 +347,8 @@ pub(super) fn all() -> Vec<Overload> {
         }
     };
     let jsonb = ResultType::Type(ArgType::Jsonb);
-    let new = |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
+    let new =
+        |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
     all.extend([
         new("eddy_jsonb_object", &[ArgType::Any, ArgType::Any], false, jsonb, object_of_lists),
         new("jsonb_build_array", &[ArgType::Any], true, jsonb, build_array),
@@ -326,26 +358,49 @@ pub(super) fn all() -> Vec<Overload> {
         new("to_jsonb", &[ArgType::AnyElement], false, jsonb, to_jsonb),
         new("jsonb_extract_path", &[ArgType::Jsonb, ArgType::Text], true, jsonb, |call| {
             let mut out = Jsonb::builder(call.rows);
-            extract_path(call)?.into_iter().try_for_each(|found| Emit::<Jsonb>::emit(found, &mut out))?;
+            extract_path(call)?
+                .into_iter()
+                .try_for_each(|found| Emit::<Jsonb>::emit(found, &mut out))?;
             Ok(Jsonb::finish(out))
         }),
-        new("jsonb_extract_path_text", &[ArgType::Jsonb, ArgType::Text], true, ResultType::Type(ArgType::Text), |call| {
-            let mut out = Text::builder(call.rows);
-            extract_path(call)?.into_iter().try_for_each(|found| Emit::<Text>::emit(found.and_then(to_text), &mut out))?;
-            Ok(Text::finish(out))
-        }),
+        new(
+            "jsonb_extract_path_text",
+            &[ArgType::Jsonb, ArgType::Text],
+            true,
+            ResultType::Type(ArgType::Text),
+            |call| {
+                let mut out = Text::builder(call.rows);
+                extract_path(call)?
+                    .into_iter()
+                    .try_for_each(|found| Emit::<Text>::emit(found.and_then(to_text), &mut out))?;
+                Ok(Text::finish(out))
+            },
+        ),
     ]);
     // A `json` argument is cast for these.
-    all.extend(aliases(&all, &[("jsonb_array_length", "json_array_length"), ("jsonb_typeof", "json_typeof")]));
+    all.extend(aliases(
+        &all,
+        &[("jsonb_array_length", "json_array_length"), ("jsonb_typeof", "json_typeof")],
+    ));
     // Earlier releases stored `json` as `jsonb`.
-    all.extend(aliases(&all, &[("jsonb_extract_path", "json_extract_path"), ("jsonb_extract_path_text", "json_extract_path_text")]));
+    all.extend(aliases(
+        &all,
+        &[
+            ("jsonb_extract_path", "json_extract_path"),
+            ("jsonb_extract_path_text", "json_extract_path_text"),
+        ],
+    ));
     all
 }
 
 fn aliases(all: &[Overload], names: &[(&str, &'static str)]) -> Vec<Overload> {
     names
         .iter()
-        .flat_map(|(own, name)| all.iter().filter(|overload| overload.name == *own).map(|overload| Overload { name, ..*overload }))
+        .flat_map(|(own, name)| {
+            all.iter()
+                .filter(|overload| overload.name == *own)
+                .map(|overload| Overload { name, ..*overload })
+        })
         .collect()
 }
 

@@ -15,17 +15,26 @@ pub(super) fn strings(list: &ArrayRef) -> impl Iterator<Item = Option<&str>> {
 /// An array filled with nulls up to the subscript that is about to be assigned.
 pub(super) fn padded(json: Json<'_>, path: &ArrayRef) -> Result<Vec<u8>> {
     let index = strings(path).next().flatten().and_then(|step| step.parse::<i64>().ok());
-    if let Some(index) = index.filter(|index| json.kind() == json::JsonKind::Array && *index < -(json.len() as i64)) {
+    if let Some(index) =
+        index.filter(|index| json.kind() == json::JsonKind::Array && *index < -(json.len() as i64))
+    {
         return Err(invalid(format!("path element at position 1 is out of range: {index}")));
     }
     let index = index.and_then(|index| usize::try_from(index).ok());
-    let Some(index) = index.filter(|index| json.kind() == json::JsonKind::Array && *index > json.len()) else { return Ok(json.0.to_vec()) };
+    let Some(index) =
+        index.filter(|index| json.kind() == json::JsonKind::Array && *index > json.len())
+    else {
+        return Ok(json.0.to_vec());
+    };
     if index > super::containers::MAX_ELEMENTS {
         return Err(super::containers::too_large());
     }
     crate::memory::reserve(index * size_of::<u64>())?;
     let mut array = ArrayBuilder::default();
-    json.elements().chain(std::iter::repeat(json::NULL)).take(index).for_each(|element| array.push(element));
+    json.elements()
+        .chain(std::iter::repeat(json::NULL))
+        .take(index)
+        .for_each(|element| array.push(element));
     array.finish()
 }
 
@@ -37,7 +46,11 @@ pub(super) fn concat(left: Json<'_>, right: Json<'_>) -> Result<Vec<u8>> {
     }
     let mut array = ArrayBuilder::default();
     for side in [left, right] {
-        if side.kind() == json::JsonKind::Array { side.elements().for_each(|e| array.push(e)) } else { array.push(side) }
+        if side.kind() == json::JsonKind::Array {
+            side.elements().for_each(|e| array.push(e))
+        } else {
+            array.push(side)
+        }
     }
     array.finish()
 }
@@ -46,12 +59,16 @@ pub(super) fn without_keys(json: Json<'_>, keys: &[&str]) -> Result<Vec<u8>> {
     match json.kind() {
         json::JsonKind::Object => {
             let mut object = ObjectBuilder::default();
-            json.fields().filter(|(key, _)| !keys.contains(key)).for_each(|(key, value)| object.push(key, value));
+            json.fields()
+                .filter(|(key, _)| !keys.contains(key))
+                .for_each(|(key, value)| object.push(key, value));
             object.finish()
         }
         json::JsonKind::Array => {
             let mut array = ArrayBuilder::default();
-            json.elements().filter(|e| e.kind() != json::JsonKind::String || !keys.contains(&e.text())).for_each(|e| array.push(e));
+            json.elements()
+                .filter(|e| e.kind() != json::JsonKind::String || !keys.contains(&e.text()))
+                .for_each(|e| array.push(e));
             array.finish()
         }
         _ => Err(invalid("cannot delete from scalar")),
@@ -63,7 +80,10 @@ pub(super) fn without_element(json: Json<'_>, at: i32) -> Result<Vec<u8>> {
         json::JsonKind::Array => {
             let at = if at < 0 { i64::from(at) + json.len() as i64 } else { at.into() };
             let mut array = ArrayBuilder::default();
-            json.elements().enumerate().filter(|(i, _)| *i as i64 != at).for_each(|(_, e)| array.push(e));
+            json.elements()
+                .enumerate()
+                .filter(|(i, _)| *i as i64 != at)
+                .for_each(|(_, e)| array.push(e));
             array.finish()
         }
         json::JsonKind::Object => Err(invalid("cannot delete from object using integer index")),
@@ -79,10 +99,18 @@ pub(super) enum PathEdit<'a> {
     Delete,
 }
 
-pub(super) fn edit_at_path(json: Json<'_>, path: &ArrayRef, change: PathEdit<'_>) -> Result<Vec<u8>> {
+pub(super) fn edit_at_path(
+    json: Json<'_>,
+    path: &ArrayRef,
+    change: PathEdit<'_>,
+) -> Result<Vec<u8>> {
     let steps: Vec<Option<&str>> = strings(path).collect();
     if !matches!(json.kind(), json::JsonKind::Array | json::JsonKind::Object) {
-        return Err(invalid(if matches!(change, PathEdit::Delete) { "cannot delete path in scalar" } else { "cannot set path in scalar" }));
+        return Err(invalid(if matches!(change, PathEdit::Delete) {
+            "cannot delete path in scalar"
+        } else {
+            "cannot set path in scalar"
+        }));
     }
     let adds = matches!(change, PathEdit::Set { create: true, .. } | PathEdit::Insert { .. });
     if steps.is_empty() || (json.is_empty() && !adds) {
@@ -93,9 +121,17 @@ pub(super) fn edit_at_path(json: Json<'_>, path: &ArrayRef, change: PathEdit<'_>
     Ok(out)
 }
 
-fn apply_edit(json: Json<'_>, steps: &[Option<&str>], level: usize, change: PathEdit<'_>, out: &mut Vec<u8>) -> Result<()> {
+fn apply_edit(
+    json: Json<'_>,
+    steps: &[Option<&str>],
+    level: usize,
+    change: PathEdit<'_>,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     let is_last = steps.len() == 1;
-    let step = steps[0].ok_or_else(|| Error::user(SqlState::NULL_NOT_ALLOWED, format!("path element at position {level} is null")))?;
+    let step = steps[0].ok_or_else(|| {
+        Error::user(SqlState::NULL_NOT_ALLOWED, format!("path element at position {level} is null"))
+    })?;
     match json.kind() {
         json::JsonKind::Object => {
             let mut object = ObjectBuilder::default();
@@ -107,29 +143,44 @@ fn apply_edit(json: Json<'_>, steps: &[Option<&str>], level: usize, change: Path
                 }
                 found = true;
                 match change {
-                    _ if !is_last => apply_edit(value, &steps[1..], level + 1, change, object.value(key))?,
+                    _ if !is_last => {
+                        apply_edit(value, &steps[1..], level + 1, change, object.value(key))?
+                    }
                     PathEdit::Set { value, .. } => object.push(key, value),
                     PathEdit::Insert { .. } => {
-                        return Err(
-                            invalid("cannot replace existing key").with_hint("Try using the function jsonb_set to replace key value.")
-                        );
+                        return Err(invalid("cannot replace existing key")
+                            .with_hint("Try using the function jsonb_set to replace key value."));
                     }
                     PathEdit::Delete => {}
                 }
             }
-            if let (false, true, PathEdit::Set { value, create: true } | PathEdit::Insert { value, .. }) = (found, is_last, change) {
+            if let (
+                false,
+                true,
+                PathEdit::Set { value, create: true } | PathEdit::Insert { value, .. },
+            ) = (found, is_last, change)
+            {
                 object.push(step, value);
             }
             object.write(out)
         }
         json::JsonKind::Array => {
             let count = json.len() as i64;
-            let wrong = || Error::user(SqlState::INVALID_TEXT, format!("path element at position {level} is not an integer: \"{step}\""));
+            let wrong = || {
+                Error::user(
+                    SqlState::INVALID_TEXT,
+                    format!("path element at position {level} is not an integer: \"{step}\""),
+                )
+            };
             let wanted: i64 = step.trim().parse().map_err(|_| wrong())?;
             let at = if wanted < 0 { wanted + count } else { wanted };
             let mut array = ArrayBuilder::default();
             let adds = match change {
-                PathEdit::Set { value, create: true } | PathEdit::Insert { value, .. } if is_last => Some(value),
+                PathEdit::Set { value, create: true } | PathEdit::Insert { value, .. }
+                    if is_last =>
+                {
+                    Some(value)
+                }
                 _ => None,
             };
             if at < 0
@@ -200,10 +251,15 @@ mod tests {
     use eddyline_types::json::print;
     use std::sync::Arc;
 
-    fn apply(text: &str, path: &[&str], change: impl Fn(Json<'static>) -> PathEdit<'static>) -> Result<String> {
+    fn apply(
+        text: &str,
+        path: &[&str],
+        change: impl Fn(Json<'static>) -> PathEdit<'static>,
+    ) -> Result<String> {
         let new: &'static [u8] = json::parse("9").unwrap().leak();
         let path: ArrayRef = Arc::new(StringArray::from(path.to_vec()));
-        edit_at_path(Json(&json::parse(text).unwrap()), &path, change(Json(new))).map(|bytes| print::text(Json(&bytes)))
+        edit_at_path(Json(&json::parse(text).unwrap()), &path, change(Json(new)))
+            .map(|bytes| print::text(Json(&bytes)))
     }
 
     #[test]
@@ -215,13 +271,24 @@ mod tests {
         assert_eq!(apply("{\"a\": 1}", &["b"], set).unwrap(), "{\"a\": 1, \"b\": 9}");
         assert_eq!(apply("{\"a\": 1}", &["b", "c"], set).unwrap(), "{\"a\": 1}");
         assert_eq!(apply("[1, 2]", &["0"], insert).unwrap(), "[1, 9, 2]");
-        assert_eq!(apply("{\"a\": [1, {\"b\": 2}]}", &["a", "1", "b"], |_| PathEdit::Delete).unwrap(), "{\"a\": [1, {}]}");
-        assert!(apply("{\"a\": 1}", &["a"], insert).is_err() && apply("1", &["a"], set).is_err() && apply("[1]", &["x"], set).is_err());
+        assert_eq!(
+            apply("{\"a\": [1, {\"b\": 2}]}", &["a", "1", "b"], |_| PathEdit::Delete).unwrap(),
+            "{\"a\": [1, {}]}"
+        );
+        assert!(
+            apply("{\"a\": 1}", &["a"], insert).is_err()
+                && apply("1", &["a"], set).is_err()
+                && apply("[1]", &["x"], set).is_err()
+        );
     }
 
     #[test]
     fn values_are_joined_as_in_postgres() {
-        let join = |a: &str, b: &str| print::text(Json(&concat(Json(&json::parse(a).unwrap()), Json(&json::parse(b).unwrap())).unwrap()));
+        let join = |a: &str, b: &str| {
+            print::text(Json(
+                &concat(Json(&json::parse(a).unwrap()), Json(&json::parse(b).unwrap())).unwrap(),
+            ))
+        };
         assert_eq!(join("{\"a\": 1, \"b\": 2}", "{\"b\": 3}"), "{\"a\": 1, \"b\": 3}");
         assert_eq!(join("[1]", "{\"a\": 1}"), "[1, {\"a\": 1}]");
         assert_eq!(join("1", "2"), "[1, 2]");

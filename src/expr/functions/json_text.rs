@@ -2,7 +2,9 @@
 
 use super::json::{JsonColumn, timestamp_text};
 use super::json_modify::{invalid, strings};
-use super::kernel::{Emit, Int4, JsonText, JsonTextList, KernelCall, KernelType, Text, TextList, functions};
+use super::kernel::{
+    Emit, Int4, JsonText, JsonTextList, KernelCall, KernelType, Text, TextList, functions,
+};
 use super::types::ArgType::{self, Any, AnyArray, AnyElement, Bool};
 use super::{Overload, ResultType};
 use arrow::array::{Array, ArrayRef, AsArray};
@@ -50,10 +52,20 @@ fn element(json: &str, at: i32) -> Option<&str> {
     all.get(if at < 0 { all.len().checked_add_signed(at as isize)? } else { at as usize }).copied()
 }
 
-fn at_path<'a, 'p>(json: &'a str, mut path: impl Iterator<Item = Option<&'p str>>) -> Option<&'a str> {
+fn at_path<'a, 'p>(
+    json: &'a str,
+    mut path: impl Iterator<Item = Option<&'p str>>,
+) -> Option<&'a str> {
     // PostgreSQL keeps the white space before a scalar that is the whole document.
-    let root = if json.trim_start().starts_with(['[', '{']) { json.trim() } else { json.trim_end() };
-    path.try_fold(root, |json, step| if json.starts_with('[') { element(json, step?.trim().parse().ok()?) } else { field(json, step?) })
+    let root =
+        if json.trim_start().starts_with(['[', '{']) { json.trim() } else { json.trim_end() };
+    path.try_fold(root, |json, step| {
+        if json.starts_with('[') {
+            element(json, step?.trim().parse().ok()?)
+        } else {
+            field(json, step?)
+        }
+    })
 }
 
 fn kind_name(json: &str) -> Result<&'static str> {
@@ -72,7 +84,9 @@ fn to_text(json: &str) -> Option<Result<String>> {
     match JsonScanner::new(json).value(0).ok()? {
         RawJson::Null => None,
         RawJson::Text(raw, true) => {
-            Some(unescape(raw).ok_or_else(|| Error::user(SqlState("22P05"), "unsupported Unicode escape sequence")))
+            Some(unescape(raw).ok_or_else(|| {
+                Error::user(SqlState("22P05"), "unsupported Unicode escape sequence")
+            }))
         }
         RawJson::Text(raw, false) => Some(Ok(raw.to_owned())),
         _ => Some(Ok(json.to_owned())),
@@ -80,7 +94,9 @@ fn to_text(json: &str) -> Option<Result<String>> {
 }
 
 fn all_fields(json: &str) -> Result<impl Iterator<Item = (Cow<'_, str>, &str)>> {
-    fields(json).map(Vec::into_iter).ok_or_else(|| invalid("cannot deconstruct a non-object as an object"))
+    fields(json)
+        .map(Vec::into_iter)
+        .ok_or_else(|| invalid("cannot deconstruct a non-object as an object"))
 }
 
 fn all_elements(json: &str) -> Result<Vec<&str>> {
@@ -114,28 +130,45 @@ fn written(write: impl FnOnce(&mut Vec<u8>)) -> String {
 }
 
 /// Appends a SQL value. `separator` stands between its own elements or fields.
-fn write(column: &TextColumn<'_>, array: &dyn Array, row: usize, separator: &str, out: &mut Vec<u8>) {
+fn write(
+    column: &TextColumn<'_>,
+    array: &dyn Array,
+    row: usize,
+    separator: &str,
+    out: &mut Vec<u8>,
+) {
     let span = |offsets: &[i32]| offsets[row] as usize..offsets[row + 1] as usize;
     match column {
         _ if array.is_null(row) || array.data_type().is_null() => out.extend(b"null"),
         TextColumn::Bool(values) => out.extend(values.value(row).to_string().bytes()),
-        TextColumn::Json(_) | TextColumn::JsonText(_) | TextColumn::Int(_) => column.write(row, out),
-        TextColumn::Decimal(..) | TextColumn::Numeric(_) | TextColumn::Float32(_) | TextColumn::Float64(_) => match column.text(row) {
+        TextColumn::Json(_) | TextColumn::JsonText(_) | TextColumn::Int(_) => {
+            column.write(row, out)
+        }
+        TextColumn::Decimal(..)
+        | TextColumn::Numeric(_)
+        | TextColumn::Float32(_)
+        | TextColumn::Float64(_) => match column.text(row) {
             finite if finite.ends_with(|c: char| c.is_ascii_digit()) => out.extend(finite.bytes()),
             other => write_string(&other, out),
         },
         TextColumn::Timestamp(..) => write_string(&timestamp_text(column, row), out),
         TextColumn::List(lists, element) => {
-            join(["[", separator, "]"], span(lists.value_offsets()), out, |at, out| write(element, lists.values(), at, ",", out))
+            join(["[", separator, "]"], span(lists.value_offsets()), out, |at, out| {
+                write(element, lists.values(), at, ",", out)
+            })
         }
-        TextColumn::Map(maps, parts) => join(["{", separator, "}"], span(maps.value_offsets()), out, |at, out| {
-            write_key(&parts[0].text(at), ":", out);
-            write(&parts[1], maps.values().as_struct().column(1), at, ",", out);
-        }),
-        TextColumn::Struct(rows, fields) => join(["{", separator, "}"], 0..fields.len(), out, |at, out| {
-            write_key(rows.fields()[at].name(), ":", out);
-            write(&fields[at], rows.column(at), row, ",", out);
-        }),
+        TextColumn::Map(maps, parts) => {
+            join(["{", separator, "}"], span(maps.value_offsets()), out, |at, out| {
+                write_key(&parts[0].text(at), ":", out);
+                write(&parts[1], maps.values().as_struct().column(1), at, ",", out);
+            })
+        }
+        TextColumn::Struct(rows, fields) => {
+            join(["{", separator, "}"], 0..fields.len(), out, |at, out| {
+                write_key(rows.fields()[at].name(), ":", out);
+                write(&fields[at], rows.column(at), row, ",", out);
+            })
+        }
         _ => write_string(&column.text(row), out),
     }
 }
@@ -146,10 +179,15 @@ fn write_value(array: &dyn Array, row: usize, out: &mut Vec<u8>) {
 
 fn without_nulls(json: &str, out: &mut Vec<u8>) {
     if let Some(fields) = fields(json) {
-        join(["{", ",", "}"], fields.into_iter().filter(|(_, value)| *value != "null"), out, |(key, value), out| {
-            write_key(&key, ":", out);
-            without_nulls(value, out);
-        });
+        join(
+            ["{", ",", "}"],
+            fields.into_iter().filter(|(_, value)| *value != "null"),
+            out,
+            |(key, value), out| {
+                write_key(&key, ":", out);
+                without_nulls(value, out);
+            },
+        );
     } else if let Some(elements) = elements(json) {
         join(["[", ",", "]"], elements, out, without_nulls);
     } else if let Some(Ok(text)) = to_text(json).filter(|_| json.starts_with('"')) {
@@ -160,9 +198,15 @@ fn without_nulls(json: &str, out: &mut Vec<u8>) {
 }
 
 /// An object of keys and values, each of which is a row of a column.
-fn object<'a>(layout: [&str; 3], pairs: impl Iterator<Item = [(&'a ArrayRef, usize); 2]>) -> Result<String> {
+fn object<'a>(
+    layout: [&str; 3],
+    pairs: impl Iterator<Item = [(&'a ArrayRef, usize); 2]>,
+) -> Result<String> {
     let named = pairs.map(|[(keys, row), value]| match keys.is_null(row) {
-        true => Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "null value not allowed for object key")),
+        true => Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            "null value not allowed for object key",
+        )),
         false => Ok((JsonColumn::new(keys).key(row)?, value)),
     });
     let named = named.collect::<Result<Vec<_>>>()?;
@@ -184,7 +228,11 @@ fn object_of_lists(layout: [&str; 3], keys: &ArrayRef, values: &ArrayRef) -> Res
 }
 
 /// With `is_strict`, a NULL argument gives NULL.
-fn each_row<K: KernelType, V: Emit<K>>(call: &KernelCall<'_>, is_strict: bool, value: impl Fn(usize) -> V) -> Result<ArrayRef> {
+fn each_row<K: KernelType, V: Emit<K>>(
+    call: &KernelCall<'_>,
+    is_strict: bool,
+    value: impl Fn(usize) -> V,
+) -> Result<ArrayRef> {
     let mut out = K::builder(call.rows);
     for row in 0..call.rows {
         crate::memory::check()?;
@@ -196,25 +244,34 @@ fn each_row<K: KernelType, V: Emit<K>>(call: &KernelCall<'_>, is_strict: bool, v
 
 fn converted(call: &KernelCall<'_>, separator: &dyn Fn(usize) -> &'static str) -> Result<ArrayRef> {
     let column = TextColumn::new(&call.args[0]);
-    each_row::<JsonText, _>(call, true, |row| written(|out| write(&column, &call.args[0], call.at(0, row), separator(row), out)))
+    each_row::<JsonText, _>(call, true, |row| {
+        written(|out| write(&column, &call.args[0], call.at(0, row), separator(row), out))
+    })
 }
 
 fn to_json(call: &KernelCall<'_>) -> Result<ArrayRef> {
     converted(call, &|row| {
-        if call.args.get(1).is_some_and(|is_pretty| is_pretty.as_boolean().value(call.at(1, row))) { ",\n " } else { "," }
+        if call.args.get(1).is_some_and(|is_pretty| is_pretty.as_boolean().value(call.at(1, row))) {
+            ",\n "
+        } else {
+            ","
+        }
     })
 }
 
 /// `json_agg`, from the array of its values. Each row or array but the first starts a line.
 fn aggregated(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let lists = call.args[0].as_list::<i32>();
-    let is_nested = is_composite(&lists.value_type()) || matches!(lists.value_type(), DataType::List(_));
+    let is_nested =
+        is_composite(&lists.value_type()) || matches!(lists.value_type(), DataType::List(_));
     each_row::<JsonText, _>(call, true, |row| {
         let values = lists.value(call.at(0, row));
         let column = TextColumn::new(&values);
         written(|out| {
             join(["[", ", ", "]"], 0..values.len(), out, |at, out| {
-                out.extend(if is_nested && at > 0 && values.is_valid(at) { "\n " } else { "" }.bytes());
+                out.extend(
+                    if is_nested && at > 0 && values.is_valid(at) { "\n " } else { "" }.bytes(),
+                );
                 write(&column, &values, at, ",", out);
             });
         })
@@ -223,12 +280,18 @@ fn aggregated(call: &KernelCall<'_>) -> Result<ArrayRef> {
 
 fn aggregated_object(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let list = |at: usize, row: usize| call.args[at].as_list::<i32>().value(call.at(at, row));
-    each_row::<JsonText, _>(call, true, |row| object_of_lists(["{ ", ", ", " }"], &list(0, row), &list(1, row)))
+    each_row::<JsonText, _>(call, true, |row| {
+        object_of_lists(["{ ", ", ", " }"], &list(0, row), &list(1, row))
+    })
 }
 
 fn build_array(call: &KernelCall<'_>) -> Result<ArrayRef> {
     each_row::<JsonText, _>(call, false, |row| {
-        written(|out| join(["[", ", ", "]"], 0..call.args.len(), out, |at, out| write_value(&call.args[at], call.at(at, row), out)))
+        written(|out| {
+            join(["[", ", ", "]"], 0..call.args.len(), out, |at, out| {
+                write_value(&call.args[at], call.at(at, row), out)
+            })
+        })
     })
 }
 
@@ -237,12 +300,18 @@ fn build_object(call: &KernelCall<'_>) -> Result<ArrayRef> {
         return Err(invalid("argument list must have even number of elements"));
     }
     each_row::<JsonText, _>(call, false, |row| {
-        object(OBJECT, (0..call.args.len()).step_by(2).map(|at| [at, at + 1].map(|at| (&call.args[at], call.at(at, row)))))
+        object(
+            OBJECT,
+            (0..call.args.len())
+                .step_by(2)
+                .map(|at| [at, at + 1].map(|at| (&call.args[at], call.at(at, row)))),
+        )
     })
 }
 
 fn extract_path<'a>(call: &'a KernelCall<'_>, row: usize) -> Option<&'a str> {
-    let steps = (1..call.args.len()).map(|at| Some(call.args[at].as_string::<i32>().value(call.at(at, row))));
+    let steps = (1..call.args.len())
+        .map(|at| Some(call.args[at].as_string::<i32>().value(call.at(at, row))));
     at_path(call.args[0].as_string_view().value(call.at(0, row)), steps)
 }
 
@@ -270,10 +339,18 @@ pub(super) fn all() -> Vec<Overload> {
         "eddy_json_object_values"(json: JsonText) -> JsonTextList { Vec::from_iter(all_fields(json)?.map(|(_, value)| value)) }
         "eddy_json_object_values_text"(json: JsonText) -> TextList { all_fields(json)?.map(|(_, value)| to_text(value).transpose()).collect::<Result<Vec<_>>>()? }
     };
-    let new = |name, args, variadic, kernel| Overload { name, args, variadic, returns: ResultType::Type(ArgType::JsonText), kernel };
+    let new = |name, args, variadic, kernel| Overload {
+        name,
+        args,
+        variadic,
+        returns: ResultType::Type(ArgType::JsonText),
+        kernel,
+    };
     let path: &[ArgType] = &[ArgType::JsonText, ArgType::Text];
     all.extend([
-        new("json_extract_path", path, true, |call| each_row::<JsonText, _>(call, true, |row| extract_path(call, row))),
+        new("json_extract_path", path, true, |call| {
+            each_row::<JsonText, _>(call, true, |row| extract_path(call, row))
+        }),
         Overload {
             returns: ResultType::Type(ArgType::Text),
             ..new("json_extract_path_text", path, true, |call| {

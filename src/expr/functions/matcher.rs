@@ -31,9 +31,20 @@ fn failure(error: fancy_regex::Error) -> Error {
 
 impl RegexMatcher {
     pub fn new(pattern: &str, options: &mut RegexBuilder) -> Result<RegexMatcher> {
-        let first = options.backtrack_limit(MAX_STEPS).delegate_size_limit(MAX_BYTES).build().map_err(failure)?;
-        let prefers_longest = pattern.contains('|') && !["*?", "+?", "??", "}?"].iter().any(|lazy| pattern.contains(lazy));
-        Ok(RegexMatcher { first, longest: prefers_longest.then(|| options.leftmost_longest(true).build()).transpose().map_err(failure)? })
+        let first = options
+            .backtrack_limit(MAX_STEPS)
+            .delegate_size_limit(MAX_BYTES)
+            .build()
+            .map_err(failure)?;
+        let prefers_longest = pattern.contains('|')
+            && !["*?", "+?", "??", "}?"].iter().any(|lazy| pattern.contains(lazy));
+        Ok(RegexMatcher {
+            first,
+            longest: prefers_longest
+                .then(|| options.leftmost_longest(true).build())
+                .transpose()
+                .map_err(failure)?,
+        })
     }
 
     fn may_be_slow(&self, text: &str) -> bool {
@@ -41,7 +52,10 @@ impl RegexMatcher {
     }
 
     pub fn is_match(&self, text: &str) -> Result<bool> {
-        watchdog::block_in_place_if(|| self.may_be_slow(text), || self.first.is_match(text).map_err(failure))
+        watchdog::block_in_place_if(
+            || self.may_be_slow(text),
+            || self.first.is_match(text).map_err(failure),
+        )
     }
 
     /// The first match at or after a byte offset.
@@ -52,17 +66,30 @@ impl RegexMatcher {
     fn search<'t>(&self, text: &'t str, from: usize) -> Result<Option<Captures<'t>>> {
         let found = self.first.captures_from_pos(text, from).map_err(failure)?;
         match (found.as_ref().and_then(|found| found.get(0)), &self.longest) {
-            (Some(whole), Some(longest)) if whole.end() < text.len() => longest.captures_from_pos(text, whole.start()).map_err(failure),
+            (Some(whole), Some(longest)) if whole.end() < text.len() => {
+                longest.captures_from_pos(text, whole.start()).map_err(failure)
+            }
             _ => Ok(found),
         }
     }
 
     /// All matches from a byte offset, up to the first error. `^` and lookbehind still see the preceding text.
-    pub fn all<'t>(&self, text: &'t str, mut from: Option<usize>) -> impl Iterator<Item = Result<Captures<'t>>> {
+    pub fn all<'t>(
+        &self,
+        text: &'t str,
+        mut from: Option<usize>,
+    ) -> impl Iterator<Item = Result<Captures<'t>>> {
         std::iter::from_fn(move || {
             let found = self.captures(text, from.take()?).transpose()?;
             from = found.as_ref().ok().and_then(|found| found.get(0)).and_then(|whole| {
-                Some(whole.end() + if whole.range().is_empty() { text[whole.end()..].chars().next()?.len_utf8() } else { 0 })
+                Some(
+                    whole.end()
+                        + if whole.range().is_empty() {
+                            text[whole.end()..].chars().next()?.len_utf8()
+                        } else {
+                            0
+                        },
+                )
             });
             Some(found)
         })

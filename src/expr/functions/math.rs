@@ -18,7 +18,11 @@ fn finite(value: f64, from: f64) -> Result<f64> {
 }
 
 fn within(value: f64, is_within: bool) -> Result<()> {
-    if is_within || value.is_nan() { Ok(()) } else { Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "input is out of range")) }
+    if is_within || value.is_nan() {
+        Ok(())
+    } else {
+        Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "input is out of range"))
+    }
 }
 
 /// Rejects an infinite argument.
@@ -30,7 +34,9 @@ fn bounded(value: f64) -> Result<f64> {
 pub(crate) fn logarithm(value: f64) -> Result<f64> {
     match value {
         0.0 => Err(Error::user(SqlState("2201E"), "cannot take logarithm of zero")),
-        v if v < 0.0 => Err(Error::user(SqlState("2201E"), "cannot take logarithm of a negative number")),
+        v if v < 0.0 => {
+            Err(Error::user(SqlState("2201E"), "cannot take logarithm of a negative number"))
+        }
         v => Ok(v),
     }
 }
@@ -40,7 +46,10 @@ fn power(base: f64, exponent: f64) -> Result<f64> {
         return Err(Error::user(SqlState("2201F"), "zero raised to a negative power is undefined"));
     }
     if base < 0.0 && exponent.is_finite() && exponent.fract() != 0.0 {
-        return Err(Error::user(SqlState("2201F"), "a negative number raised to a non-integer power yields a complex result"));
+        return Err(Error::user(
+            SqlState("2201F"),
+            "a negative number raised to a non-integer power yields a complex result",
+        ));
     }
     let value = base.powf(exponent);
     if value == 0.0 && base.is_finite() && exponent.is_finite() && base != 0.0 {
@@ -71,7 +80,11 @@ fn sine_of_degrees(value: f64) -> f64 {
 
 fn first_quadrant_sine(degrees: f64) -> f64 {
     let radians = |d: f64| d * (PI / 180.0);
-    if degrees <= 30.0 { radians(degrees).sin() / radians(30.0).sin() / 2.0 } else { first_quadrant_cosine(90.0 - degrees) }
+    if degrees <= 30.0 {
+        radians(degrees).sin() / radians(30.0).sin() / 2.0
+    } else {
+        first_quadrant_cosine(90.0 - degrees)
+    }
 }
 
 fn first_quadrant_cosine(degrees: f64) -> f64 {
@@ -100,13 +113,21 @@ fn tangent_of_degrees(value: f64) -> f64 {
 
 fn arc_sine_degrees(value: f64) -> f64 {
     let positive = value.abs();
-    let degrees = if positive <= 0.5 { positive.asin() / 0.5f64.asin() * 30.0 } else { 90.0 - positive.acos() / 0.5f64.acos() * 60.0 };
+    let degrees = if positive <= 0.5 {
+        positive.asin() / 0.5f64.asin() * 30.0
+    } else {
+        90.0 - positive.acos() / 0.5f64.acos() * 60.0
+    };
     degrees.copysign(value) + 0.0
 }
 
 fn arc_cosine_degrees(value: f64) -> f64 {
     if value >= 0.0 {
-        if value <= 0.5 { 90.0 - value.asin() / 0.5f64.asin() * 30.0 } else { value.acos() / 0.5f64.acos() * 60.0 }
+        if value <= 0.5 {
+            90.0 - value.asin() / 0.5f64.asin() * 30.0
+        } else {
+            value.acos() / 0.5f64.acos() * 60.0
+        }
     } else {
         90.0 + arc_sine_degrees(-value)
     }
@@ -126,7 +147,11 @@ fn gcd(a: i64, b: i64) -> u64 {
 }
 
 fn lcm(a: i64, b: i64) -> Option<u64> {
-    if a == 0 || b == 0 { Some(0) } else { (a.unsigned_abs() / gcd(a, b)).checked_mul(b.unsigned_abs()) }
+    if a == 0 || b == 0 {
+        Some(0)
+    } else {
+        (a.unsigned_abs() / gcd(a, b)).checked_mul(b.unsigned_abs())
+    }
 }
 
 fn width_bucket(value: f64, low: f64, high: f64, count: i32) -> Result<i32> {
@@ -144,7 +169,9 @@ fn width_bucket(value: f64, low: f64, high: f64, count: i32) -> Result<i32> {
         return Err(wrong("lower bound cannot equal upper bound"));
     }
     let above = || count.checked_add(1).ok_or_else(|| out_of_range("integer"));
-    let place = |from: f64, span: f64| ((value - from).abs() / span.abs() * f64::from(count)).min(f64::from(count - 1)) as i32 + 1;
+    let place = |from: f64, span: f64| {
+        ((value - from).abs() / span.abs() * f64::from(count)).min(f64::from(count - 1)) as i32 + 1
+    };
     Ok(match low < high {
         true if value < low => 0,
         true if value >= high => above()?,
@@ -245,8 +272,14 @@ mod tests {
 
     #[test]
     fn known_angles_are_exact() {
-        assert_eq!([0.0, 30.0, 90.0, 150.0, 180.0, 210.0, 270.0, -30.0].map(sine_of_degrees), [0.0, 0.5, 1.0, 0.5, 0.0, -0.5, -1.0, -0.5]);
-        assert_eq!([0.0, 60.0, 90.0, 120.0, 180.0, 300.0].map(cosine_of_degrees), [1.0, 0.5, 0.0, -0.5, -1.0, 0.5]);
+        assert_eq!(
+            [0.0, 30.0, 90.0, 150.0, 180.0, 210.0, 270.0, -30.0].map(sine_of_degrees),
+            [0.0, 0.5, 1.0, 0.5, 0.0, -0.5, -1.0, -0.5]
+        );
+        assert_eq!(
+            [0.0, 60.0, 90.0, 120.0, 180.0, 300.0].map(cosine_of_degrees),
+            [1.0, 0.5, 0.0, -0.5, -1.0, 0.5]
+        );
         assert_eq!([45.0, 135.0, -45.0].map(tangent_of_degrees), [1.0, -1.0, -1.0]);
         assert_eq!([0.5, -1.0, 1.0].map(arc_sine_degrees), [30.0, -90.0, 90.0]);
         assert_eq!([0.5, 0.0, -0.5, -1.0].map(arc_cosine_degrees), [60.0, 90.0, 120.0, 180.0]);
@@ -255,7 +288,10 @@ mod tests {
     #[test]
     fn buckets_are_counted_from_one() {
         assert_eq!(width_bucket(5.35, 0.024, 10.06, 5).unwrap(), 3);
-        assert_eq!((width_bucket(10.0, 0.0, 10.0, 5).unwrap(), width_bucket(-1.0, 0.0, 10.0, 5).unwrap()), (6, 0));
+        assert_eq!(
+            (width_bucket(10.0, 0.0, 10.0, 5).unwrap(), width_bucket(-1.0, 0.0, 10.0, 5).unwrap()),
+            (6, 0)
+        );
         assert_eq!(width_bucket(3.0, 10.0, 0.0, 5).unwrap(), 4);
     }
 }

@@ -60,7 +60,8 @@ use datafusion::common::Result as DfResult;
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
+    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    TypeSignature, Volatility,
 };
 use datafusion::scalar::ScalarValue;
 use eddyline_env::watchdog;
@@ -146,7 +147,16 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
         ("JSON", [json::all(), json_text::all(), jsonpath::all()].concat()),
         (
             "Arrays",
-            [arrays::all(), containers::all(), finalizers::all(), series::all(), maps::all(), enums::all(), domains::all()].concat(),
+            [
+                arrays::all(),
+                containers::all(),
+                finalizers::all(),
+                series::all(),
+                maps::all(),
+                enums::all(),
+                domains::all(),
+            ]
+            .concat(),
         ),
         ("Models", models::all()),
         ("Network addresses", networks::all()),
@@ -166,10 +176,14 @@ fn by_name(overloads: impl Iterator<Item = Overload>) -> OverloadsByName {
     found
 }
 
-static LEGACY: LazyLock<OverloadsByName> =
-    LazyLock::new(|| by_name([crate::legacy::functions::all(), series::legacy(), json::legacy()].into_iter().flatten()));
+static LEGACY: LazyLock<OverloadsByName> = LazyLock::new(|| {
+    by_name(
+        [crate::legacy::functions::all(), series::legacy(), json::legacy()].into_iter().flatten(),
+    )
+});
 
-static STORED_ONLY: LazyLock<OverloadsByName> = LazyLock::new(|| by_name(bytes::stored_only().into_iter()));
+static STORED_ONLY: LazyLock<OverloadsByName> =
+    LazyLock::new(|| by_name(bytes::stored_only().into_iter()));
 
 /// Whether a legacy function needs a name of its own. The others are told from today's by the storage of their `numeric` arguments.
 fn is_revised(name: &str) -> bool {
@@ -177,14 +191,21 @@ fn is_revised(name: &str) -> bool {
 }
 
 static BY_NAME: LazyLock<BTreeMap<&'static str, Arc<ScalarUDF>>> = LazyLock::new(|| {
-    let function = |(name, overloads)| (name, OverloadedFunction::udf(name, if is_revised(name) { REVISED } else { "" }, overloads));
+    let function = |(name, overloads)| {
+        (
+            name,
+            OverloadedFunction::udf(name, if is_revised(name) { REVISED } else { "" }, overloads),
+        )
+    };
     by_name(chapters().into_iter().flat_map(|(_, all)| all)).into_iter().map(function).collect()
 });
 
 /// All functions.
 pub fn all() -> Vec<Arc<ScalarUDF>> {
-    let legacy =
-        LEGACY.iter().filter(|(name, _)| is_revised(name)).map(|(name, overloads)| OverloadedFunction::udf(name, "", overloads.clone()));
+    let legacy = LEGACY
+        .iter()
+        .filter(|(name, _)| is_revised(name))
+        .map(|(name, overloads)| OverloadedFunction::udf(name, "", overloads.clone()));
     BY_NAME.values().cloned().chain(legacy).chain([type_of::function()]).collect()
 }
 
@@ -204,7 +225,10 @@ pub fn is_registered(function: &ScalarUDF) -> bool {
 }
 
 /// Resolves a call; `None`: the function is not in this registry. An argument of type `Null` is an untyped literal or parameter.
-pub fn resolve_call<'f>(function: &'f ScalarUDF, args: &[DataType]) -> Option<Result<ResolvedCall<'f>>> {
+pub fn resolve_call<'f>(
+    function: &'f ScalarUDF,
+    args: &[DataType],
+) -> Option<Result<ResolvedCall<'f>>> {
     let function = function.inner().downcast_ref::<OverloadedFunction>()?;
     Some(resolve(function.name.trim_start_matches("eddy_"), &function.overloads, args))
 }
@@ -260,11 +284,17 @@ fn external(error: Error) -> DataFusionError {
 
 impl OverloadedFunction {
     fn udf(name: &'static str, prefix: &str, overloads: Vec<Overload>) -> Arc<ScalarUDF> {
-        let volatility = if VOLATILE.contains(&name) { Volatility::Volatile } else { Volatility::Immutable };
+        let volatility =
+            if VOLATILE.contains(&name) { Volatility::Volatile } else { Volatility::Immutable };
         let forms = vec![TypeSignature::VariadicAny, TypeSignature::Nullary];
         Arc::new(
-            OverloadedFunction { name, stored_name: format!("{prefix}{name}"), overloads, signature: Signature::one_of(forms, volatility) }
-                .into(),
+            OverloadedFunction {
+                name,
+                stored_name: format!("{prefix}{name}"),
+                overloads,
+                signature: Signature::one_of(forms, volatility),
+            }
+            .into(),
         )
     }
 
@@ -315,19 +345,26 @@ impl ScalarUDFImpl for OverloadedFunction {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> DfResult<FieldRef> {
-        let types: Vec<DataType> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
+        let types: Vec<DataType> =
+            args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
         Ok(Arc::new(Field::new(self.name, self.choose(&types).map_err(external)?.result, true)))
     }
 
     fn simplify(&self, args: Vec<Expr>, _: &SimplifyContext) -> DfResult<ExprSimplifyResult> {
-        Ok(containers::as_in_list(self.name, &args).map_or(ExprSimplifyResult::Original(args), ExprSimplifyResult::Simplified))
+        Ok(containers::as_in_list(self.name, &args)
+            .map_or(ExprSimplifyResult::Original(args), ExprSimplifyResult::Simplified))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> DfResult<ColumnarValue> {
-        let constant = args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_))) && self.signature.volatility != Volatility::Volatile;
+        let constant = args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_)))
+            && self.signature.volatility != Volatility::Volatile;
         let rows = if constant { 1 } else { args.number_rows };
         let array = self.call(&args.args, rows).map_err(external)?;
-        if constant { Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?)) } else { Ok(ColumnarValue::Array(array)) }
+        if constant {
+            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?))
+        } else {
+            Ok(ColumnarValue::Array(array))
+        }
     }
 }
 
@@ -346,9 +383,15 @@ impl OverloadedFunction {
         let arrays = args.iter().zip(&choice.args).map(|(value, to)| {
             let array = match value {
                 ColumnarValue::Array(array) => array.clone(),
-                ColumnarValue::Scalar(value) => value.to_array().map_err(crate::errors::from_datafusion)?,
+                ColumnarValue::Scalar(value) => {
+                    value.to_array().map_err(crate::errors::from_datafusion)?
+                }
             };
-            if array.data_type().is_null() { Ok(new_null_array(to, array.len())) } else { assign(&array, to) }
+            if array.data_type().is_null() {
+                Ok(new_null_array(to, array.len()))
+            } else {
+                assign(&array, to)
+            }
         });
         let arrays = arrays.collect::<Result<_>>()?;
         Ok((choice, arrays))
@@ -358,10 +401,15 @@ impl OverloadedFunction {
         let (choice, args) = self.arguments(args)?;
         let call = KernelCall { args, rows, result: &choice.result };
         let run = || memory::within(memory::allowance(rows), || (choice.overload.kernel)(&call));
-        let array = watchdog::block_in_place_if(|| blocking::is_costly_call(&call.args, rows), run)?;
+        let array =
+            watchdog::block_in_place_if(|| blocking::is_costly_call(&call.args, rows), run)?;
         memory::check()?;
         debug_assert_eq!(array.len(), rows, "{}", self.name);
-        if array.data_type() == &choice.result { Ok(array) } else { crate::assignment::strict(&array, &choice.result) }
+        if array.data_type() == &choice.result {
+            Ok(array)
+        } else {
+            crate::assignment::strict(&array, &choice.result)
+        }
     }
 }
 
@@ -373,7 +421,9 @@ pub fn type_name(of: &DataType) -> String {
     let name = pg_types::name(of);
     match name.split_once('(').filter(|(base, _)| *base != "map") {
         // `timestamp(3) with time zone`.
-        Some((base, rest)) => format!("{base}{}", rest.split_once(')').map_or("", |(_, after)| after)),
+        Some((base, rest)) => {
+            format!("{base}{}", rest.split_once(')').map_or("", |(_, after)| after))
+        }
         None => name,
     }
 }
@@ -385,10 +435,20 @@ mod tests {
     #[test]
     fn calls_are_resolved_as_in_postgres() {
         let resolved = |name: &str, args: &[&str]| {
-            let overloads: Vec<Overload> = chapters().into_iter().flat_map(|(_, all)| all).filter(|o| o.name == name).collect();
-            let args: Vec<DataType> = args.iter().map(|a| eddyline_types::sql_types::parse_name(a).unwrap()).collect();
+            let overloads: Vec<Overload> = chapters()
+                .into_iter()
+                .flat_map(|(_, all)| all)
+                .filter(|o| o.name == name)
+                .collect();
+            let args: Vec<DataType> =
+                args.iter().map(|a| eddyline_types::sql_types::parse_name(a).unwrap()).collect();
             match resolve(name, &overloads, &args) {
-                Ok(choice) => choice.args.iter().map(eddyline_types::sql_types::short_name).collect::<Vec<_>>().join(" "),
+                Ok(choice) => choice
+                    .args
+                    .iter()
+                    .map(eddyline_types::sql_types::short_name)
+                    .collect::<Vec<_>>()
+                    .join(" "),
                 Err(e) => e.sqlstate().0.to_owned(),
             }
         };

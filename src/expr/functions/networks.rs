@@ -50,14 +50,18 @@ fn all_bits(value: InetValue) -> u128 {
 }
 
 fn covers(outer: InetValue, inner: InetValue) -> bool {
-    outer.prefix <= inner.prefix && InetValue { prefix: outer.prefix, ..inner }.network() == outer.network()
+    outer.prefix <= inner.prefix
+        && InetValue { prefix: outer.prefix, ..inner }.network() == outer.network()
 }
 
 fn same_family(a: InetValue, b: InetValue) -> Result<()> {
     if a.width == b.width {
         Ok(())
     } else {
-        Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "cannot combine addresses from different families"))
+        Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            "cannot combine addresses from different families",
+        ))
     }
 }
 
@@ -70,14 +74,21 @@ fn out_of_range() -> Error {
 }
 
 fn moved(value: InetValue, by: i128) -> Result<InetValue> {
-    let address = value.address.checked_add_signed(by).filter(|address| *address <= all_bits(value));
+    let address =
+        value.address.checked_add_signed(by).filter(|address| *address <= all_bits(value));
     Ok(InetValue { address: address.ok_or_else(out_of_range)?, ..value })
 }
 
 fn with_prefix(value: InetValue, bits: i32) -> Result<InetValue> {
-    let prefix = if bits == -1 { Some(value.width) } else { u8::try_from(bits).ok().filter(|bits| *bits <= value.width) };
+    let prefix = if bits == -1 {
+        Some(value.width)
+    } else {
+        u8::try_from(bits).ok().filter(|bits| *bits <= value.width)
+    };
     Ok(InetValue {
-        prefix: prefix.ok_or_else(|| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid mask length: {bits}")))?,
+        prefix: prefix.ok_or_else(|| {
+            Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid mask length: {bits}"))
+        })?,
         ..value
     })
 }

@@ -14,7 +14,10 @@ use std::cmp::Ordering;
 fn width_bucket(value: &Numeric, low: &Numeric, high: &Numeric, count: i32) -> Result<i32> {
     let problems = [
         (count <= 0, "count must be greater than zero"),
-        ([value, low, high].into_iter().any(Numeric::is_nan), "operand, lower bound, and upper bound cannot be NaN"),
+        (
+            [value, low, high].into_iter().any(Numeric::is_nan),
+            "operand, lower bound, and upper bound cannot be NaN",
+        ),
         (!low.is_finite() || !high.is_finite(), "lower and upper bounds must be finite"),
         (low.compare(high).is_eq(), "lower bound cannot equal upper bound"),
     ];
@@ -22,16 +25,26 @@ fn width_bucket(value: &Numeric, low: &Numeric, high: &Numeric, count: i32) -> R
         return Err(Error::user(SqlState("2201G"), message));
     }
     let count = Numeric::from(i64::from(count));
-    match value.subtract(low)?.multiply(&count)?.quotient(&high.subtract(low)?, 0, Rounding::Floor)? {
+    match value.subtract(low)?.multiply(&count)?.quotient(
+        &high.subtract(low)?,
+        0,
+        Rounding::Floor,
+    )? {
         below if below.signum() < 0 => Ok(0),
-        place => std::cmp::min_by(place, count, Numeric::compare).add(&Numeric::ONE)?.to_integer("integer"),
+        place => std::cmp::min_by(place, count, Numeric::compare)
+            .add(&Numeric::ONE)?
+            .to_integer("integer"),
     }
 }
 
 /// Applies a function that preserves its argument's type.
 fn map(values: &ArrayRef, change: &dyn Fn(Numeric) -> Result<Numeric>) -> Result<ArrayRef> {
     let reader = NumericReader::new(values)?;
-    numeric::collect((0..values.len()).map(|row| values.is_valid(row).then(|| change(reader.get(row))).transpose()), values.data_type())
+    numeric::collect(
+        (0..values.len())
+            .map(|row| values.is_valid(row).then(|| change(reader.get(row))).transpose()),
+        values.data_type(),
+    )
 }
 
 /// Numbers, or arrays of them, in a `numeric(precision, scale)`.
@@ -40,7 +53,9 @@ pub fn fit_numbers(values: &ArrayRef, precision: u16, scale: i16) -> Result<Arra
 }
 
 fn fit(call: &KernelCall<'_>) -> Result<ArrayRef> {
-    let [precision, scale] = [1, 2].map(|at| call.args[at].as_primitive::<Int32Type>().values().first().copied().unwrap_or_default());
+    let [precision, scale] = [1, 2].map(|at| {
+        call.args[at].as_primitive::<Int32Type>().values().first().copied().unwrap_or_default()
+    });
     fit_numbers(&call.args[0], precision as u16, scale as i16)
 }
 
@@ -75,14 +90,32 @@ pub(super) fn all() -> Vec<Overload> {
         "trim_scale"(a: Number) -> Number { a.trimmed() }
         "width_bucket"(value: Number, low: Number, high: Number, count: Int4) -> Int4 { width_bucket(&value, &low, &high, count) }
     };
-    let new = |name, args, kernel| Overload { name, args, variadic: false, returns: ResultType::Like, kernel };
+    let new = |name, args, kernel| Overload {
+        name,
+        args,
+        variadic: false,
+        returns: ResultType::Like,
+        kernel,
+    };
     all.extend([
         new("abs", &[ArgType::Decimal], |call| map(&call.args[0], &|value| Ok(value.abs()))),
-        new("eddy_numeric_negate", &[ArgType::Decimal], |call| map(&call.args[0], &|value| Ok(value.negated()))),
+        new("eddy_numeric_negate", &[ArgType::Decimal], |call| {
+            map(&call.args[0], &|value| Ok(value.negated()))
+        }),
         new("eddy_numeric_fit", &[ArgType::Any, ArgType::Int4, ArgType::Int4], fit),
-        Overload { variadic: true, ..new("eddy_numeric_least", &[ArgType::Numeric], |call| extreme(call, Ordering::Less)) },
-        Overload { variadic: true, ..new("eddy_numeric_greatest", &[ArgType::Numeric], |call| extreme(call, Ordering::Greater)) },
-        new("eddy_try_cast", &[ArgType::Any, ArgType::Any], |call| assign_or_null(&call.args[1], call.result)),
+        Overload {
+            variadic: true,
+            ..new("eddy_numeric_least", &[ArgType::Numeric], |call| extreme(call, Ordering::Less))
+        },
+        Overload {
+            variadic: true,
+            ..new("eddy_numeric_greatest", &[ArgType::Numeric], |call| {
+                extreme(call, Ordering::Greater)
+            })
+        },
+        new("eddy_try_cast", &[ArgType::Any, ArgType::Any], |call| {
+            assign_or_null(&call.args[1], call.result)
+        }),
     ]);
     all
 }

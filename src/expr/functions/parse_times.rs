@@ -106,7 +106,12 @@ fn read(text: &str, items: &[TimeToken]) -> Result<ParsedTimeFields> {
                         // Any separator or white space matches a separator of the template.
                         let next = rest.trim_start();
                         rest = match next.chars().next() {
-                            Some(s) if s.is_ascii_punctuation() && !(matches!(s, '-' | '+') && is_signed(items.get(i + 1))) => &next[1..],
+                            Some(s)
+                                if s.is_ascii_punctuation()
+                                    && !(matches!(s, '-' | '+') && is_signed(items.get(i + 1))) =>
+                            {
+                                &next[1..]
+                            }
                             _ => next,
                         };
                     } else if let Some(s) = rest.chars().next() {
@@ -124,13 +129,15 @@ fn read(text: &str, items: &[TimeToken]) -> Result<ParsedTimeFields> {
         }
         match name {
             "AM" | "PM" | "A.M." | "P.M." => {
-                let words: &[&str] = if name.contains('.') { &["a.m.", "p.m."] } else { &["am", "pm"] };
+                let words: &[&str] =
+                    if name.contains('.') { &["a.m.", "p.m."] } else { &["am", "pm"] };
                 found.afternoon = Some(one_of(&mut rest, words, None, name)? == 1);
                 found.is_twelve = true;
                 continue;
             }
             "AD" | "BC" | "A.D." | "B.C." => {
-                let words: &[&str] = if name.contains('.') { &["a.d.", "b.c."] } else { &["ad", "bc"] };
+                let words: &[&str] =
+                    if name.contains('.') { &["a.d.", "b.c."] } else { &["ad", "bc"] };
                 found.before_christ = one_of(&mut rest, words, None, name)? == 1;
                 continue;
             }
@@ -154,12 +161,15 @@ fn read(text: &str, items: &[TimeToken]) -> Result<ParsedTimeFields> {
                 // Longer numerals first.
                 let order = [7, 2, 6, 11, 1, 3, 5, 8, 10, 0, 4, 9];
                 let words = order.map(|i: usize| ROMAN[i]);
-                found.month = Some(order[one_of(&mut rest, &words, None, name)? as usize] as i64 + 1);
+                found.month =
+                    Some(order[one_of(&mut rest, &words, None, name)? as usize] as i64 + 1);
                 continue;
             }
             "TZ" | "OF" => {
                 let template = if name == "TZ" { "TZ" } else { "OF" };
-                return Err(Error::unsupported(format!("formatting field \"{template}\" is only supported in to_char")));
+                return Err(Error::unsupported(format!(
+                    "formatting field \"{template}\" is only supported in to_char"
+                )));
             }
             _ => {}
         }
@@ -171,15 +181,20 @@ fn read(text: &str, items: &[TimeToken]) -> Result<ParsedTimeFields> {
             usize::MAX
         };
         let signed = rest.starts_with(['-', '+']) && (name == "TZH" || name.starts_with('Y'));
-        let digits = rest[usize::from(signed)..].bytes().take(limit).take_while(u8::is_ascii_digit).count();
+        let digits =
+            rest[usize::from(signed)..].bytes().take(limit).take_while(u8::is_ascii_digit).count();
         let (number, after) = rest.split_at(digits + usize::from(signed));
         let value: i64 = number.parse().map_err(|_| {
             let shown: String = rest.chars().take(width(name)).collect();
-            invalid(format!("invalid value \"{shown}\" for \"{name}\"")).with_detail("Value must be an integer.")
+            invalid(format!("invalid value \"{shown}\" for \"{name}\""))
+                .with_detail("Value must be an integer.")
         })?;
         rest = after;
         if value.abs() > i64::from(i32::MAX) || (name.starts_with("TZ") && value.abs() > 59) {
-            return Err(Error::user(SqlState::DATETIME_OVERFLOW, format!("value for \"{name}\" in source string is out of range")));
+            return Err(Error::user(
+                SqlState::DATETIME_OVERFLOW,
+                format!("value for \"{name}\" in source string is out of range"),
+            ));
         }
         found.take(name, value, digits);
         found.is_west |= name == "TZH" && number.starts_with('-');
@@ -215,8 +230,14 @@ pub(super) fn read_whole(text: &str, pattern: &str) -> Result<TemplateValue> {
     if found.is_partial {
         return Err(invalid(format!("input string \"{text}\" does not match the datetime format")));
     }
-    let has = |test: &dyn Fn(&str) -> bool| items.iter().any(|item| matches!(item, TimeToken::Field { name, .. } if test(name)));
-    let is_time = |name: &str| ["HH", "MI", "SS", "MS", "US", "FF", "AM", "PM", "A.M", "P.M"].iter().any(|start| name.starts_with(start));
+    let has = |test: &dyn Fn(&str) -> bool| {
+        items.iter().any(|item| matches!(item, TimeToken::Field { name, .. } if test(name)))
+    };
+    let is_time = |name: &str| {
+        ["HH", "MI", "SS", "MS", "US", "FF", "AM", "PM", "A.M", "P.M"]
+            .iter()
+            .any(|start| name.starts_with(start))
+    };
     Ok(TemplateValue {
         has_date: has(&|name| !is_time(name) && !name.starts_with("TZ")),
         has_time: has(&is_time),
@@ -271,14 +292,20 @@ impl ParsedTimeFields {
             // A fraction has as many digits as are written.
             "MS" | "US" | "FF1" | "FF2" | "FF3" | "FF4" | "FF5" | "FF6" => {
                 let step = 10i64.pow(6 - width(name) as u32);
-                self.micros = (value * 10i64.pow(6 - digits.min(6) as u32) + step / 2) / step * step;
+                self.micros =
+                    (value * 10i64.pow(6 - digits.min(6) as u32) + step / 2) / step * step;
             }
             _ => {}
         }
     }
 
     fn days(&self, text: &str) -> Result<i64> {
-        let wrong = || Error::user(SqlState::DATETIME_OVERFLOW, format!("date/time field value out of range: \"{text}\""));
+        let wrong = || {
+            Error::user(
+                SqlState::DATETIME_OVERFLOW,
+                format!("date/time field value out of range: \"{text}\""),
+            )
+        };
         if let Some(julian) = self.julian {
             return Ok(julian - 2_440_588);
         }
@@ -296,7 +323,9 @@ impl ParsedTimeFields {
             year = -year;
         }
         year += i64::from(year < 0);
-        if let (Some(year), of_week) = (self.iso_year.or(self.iso_week.and(self.year)), self.weekday.unwrap_or(1)) {
+        if let (Some(year), of_week) =
+            (self.iso_year.or(self.iso_week.and(self.year)), self.weekday.unwrap_or(1))
+        {
             let fourth = first_day(year) + 3;
             let monday = fourth - (fourth + 3).rem_euclid(7);
             if let Some(week) = self.iso_week {
@@ -310,14 +339,21 @@ impl ParsedTimeFields {
         // The default date is the first day of 1 BC.
         let first = first_day(year);
         if let Some(of_year) = self.of_year {
-            return if (1..=366).contains(&of_year) { Ok(first + of_year - 1) } else { Err(wrong()) };
+            return if (1..=366).contains(&of_year) {
+                Ok(first + of_year - 1)
+            } else {
+                Err(wrong())
+            };
         }
         if let Some(week) = self.week {
             return Ok(first + (week - 1) * 7);
         }
         let day = self.day.or(self.of_month.map(|w| (w - 1) * 7 + 1)).unwrap_or(1);
         let small = |n: i64| u32::try_from(n).ok();
-        small(self.month.unwrap_or(1)).zip(small(day)).and_then(|(month, day)| days_from_civil(year, month, day)).ok_or_else(wrong)
+        small(self.month.unwrap_or(1))
+            .zip(small(day))
+            .and_then(|(month, day)| days_from_civil(year, month, day))
+            .ok_or_else(wrong)
     }
 
     /// Seconds east of Greenwich.
@@ -326,7 +362,12 @@ impl ParsedTimeFields {
     }
 
     fn moment(&self, text: &str) -> Result<i64> {
-        let wrong = || Error::user(SqlState::DATETIME_OVERFLOW, format!("date/time field value out of range: \"{text}\""));
+        let wrong = || {
+            Error::user(
+                SqlState::DATETIME_OVERFLOW,
+                format!("date/time field value out of range: \"{text}\""),
+            )
+        };
         let mut hour = self.hour.unwrap_or(0);
         if self.is_twelve {
             if !(1..=12).contains(&hour) && self.hour.is_some() {
@@ -346,7 +387,9 @@ impl ParsedTimeFields {
         let of_day = self.of_day.unwrap_or((hour * 60 + minute) * 60 + second);
         let zone = self.offset();
         let days = self.days(text)?;
-        days.checked_mul(DAY).and_then(|d| d.checked_add((of_day - zone) * SECOND + self.micros)).ok_or_else(wrong)
+        days.checked_mul(DAY)
+            .and_then(|d| d.checked_add((of_day - zone) * SECOND + self.micros))
+            .ok_or_else(wrong)
     }
 }
 
@@ -370,7 +413,9 @@ mod tests {
 
     fn at(text: &str) -> i64 {
         use arrow::array::AsArray;
-        let column = eddyline_types::value_parse::parse_column(&crate::pg_types::TIMESTAMP, &[Some(text)]).unwrap();
+        let column =
+            eddyline_types::value_parse::parse_column(&crate::pg_types::TIMESTAMP, &[Some(text)])
+                .unwrap();
         column.as_primitive::<arrow::datatypes::TimestampMicrosecondType>().value(0)
     }
 
@@ -385,9 +430,15 @@ mod tests {
             ("2024-12.5", "YYYY-SS.MS", "2024-01-01 00:00:12.5"),
             ("2005-52-7", "IYYY-IW-ID", "2006-01-01"),
         ] {
-            assert_eq!(read(text, &template(pattern)).and_then(|f| f.moment(text)).unwrap(), at(expected), "{text}");
+            assert_eq!(
+                read(text, &template(pattern)).and_then(|f| f.moment(text)).unwrap(),
+                at(expected),
+                "{text}"
+            );
         }
-        for (text, pattern) in [("2024-13-01", "YYYY-MM-DD"), ("x", "YYYY"), ("13:00", "HH12:MI"), ("Foo", "Mon")] {
+        for (text, pattern) in
+            [("2024-13-01", "YYYY-MM-DD"), ("x", "YYYY"), ("13:00", "HH12:MI"), ("Foo", "Mon")]
+        {
             assert!(read(text, &template(pattern)).and_then(|f| f.moment(text)).is_err(), "{text}");
         }
     }

@@ -68,26 +68,30 @@ fn translate(pattern: &str) -> Result<String> {
     while let Some((at, c)) = chars.next() {
         match c {
             '\\' => {
-                let Some((_, next)) = chars.next() else { return Err(invalid("invalid escape \\ sequence")) };
+                let Some((_, next)) = chars.next() else {
+                    return Err(invalid("invalid escape \\ sequence"));
+                };
                 match next {
                     'm' => out.push_str("\\b{start}"),
                     'M' => out.push_str("\\b{end}"),
                     'y' => out.push_str("\\b"),
                     'Y' => out.push_str("\\B"),
                     'Z' => out.push_str("\\z"),
-                    'A' | 'd' | 'D' | 's' | 'S' | 'w' | 'W' | 'n' | 'r' | 't' | 'f' | 'v' | 'a' | 'x' | 'u' | 'U' => {
-                        out.extend(['\\', next])
-                    }
+                    'A' | 'd' | 'D' | 's' | 'S' | 'w' | 'W' | 'n' | 'r' | 't' | 'f' | 'v' | 'a'
+                    | 'x' | 'u' | 'U' => out.extend(['\\', next]),
                     'b' => out.push_str("\\x08"),
                     'e' => out.push_str("\\x1b"),
                     'B' => out.push_str("\\\\"),
                     '1'..='9' => out.extend(['\\', next]),
-                    letter if letter.is_alphanumeric() => return Err(invalid("invalid escape \\ sequence")),
+                    letter if letter.is_alphanumeric() => {
+                        return Err(invalid("invalid escape \\ sequence"));
+                    }
                     sign => out.push_str(&regex::escape(&sign.to_string())),
                 }
             }
             '[' => {
-                let end = bracket_end(&rest[at..]).ok_or_else(|| invalid("brackets [] not balanced"))?;
+                let end =
+                    bracket_end(&rest[at..]).ok_or_else(|| invalid("brackets [] not balanced"))?;
                 bracket(&rest[at..at + end], &mut out);
                 let after = at + end;
                 rest = &rest[after..];
@@ -209,7 +213,8 @@ fn similar(pattern: &str, escape: &str) -> Result<String> {
     let mut letters = escape.chars();
     let mark = letters.next();
     if letters.next().is_some() {
-        return Err(Error::user(SqlState("22025"), "invalid escape string").with_hint("Escape string must be empty or one character."));
+        return Err(Error::user(SqlState("22025"), "invalid escape string")
+            .with_hint("Escape string must be empty or one character."));
     }
     let mut out = String::from("^(?:");
     let mut chars = pattern.chars();
@@ -225,7 +230,9 @@ fn similar(pattern: &str, escape: &str) -> Result<String> {
                     if separators.len() == 2 {
                         quantifiers.iter().rev().for_each(|end| out.insert(*end, '?'));
                     }
-                    out.push_str(separators.next().ok_or_else(|| Error::user(SqlState("2200C"), message))?);
+                    out.push_str(
+                        separators.next().ok_or_else(|| Error::user(SqlState("2200C"), message))?,
+                    );
                 }
                 next => out.extend(next.into_iter().flat_map(|next| ['\\', next])),
             },
@@ -265,16 +272,28 @@ fn replace(text: &str, pattern: &str, new: &str, letters: &str) -> Result<String
 }
 
 /// Replaces the `number`-th match from character `start` on, or all matches if `number` is 0.
-fn replace_from(text: &str, pattern: &str, new: &str, start: i32, number: i32, flags: RegexFlags) -> Result<String> {
+fn replace_from(
+    text: &str,
+    pattern: &str,
+    new: &str,
+    start: i32,
+    number: i32,
+    flags: RegexFlags,
+) -> Result<String> {
     start_at(text, start)?;
     if number < 0 {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"n\": {number}")));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("invalid value for parameter \"n\": {number}"),
+        ));
     }
     let regex = compiled(pattern, flags)?;
     let (mut out, mut last) = (String::with_capacity(text.len()), 0);
     for (i, found) in regex.all(text, start_at(text, start)?).enumerate() {
         let found = found?;
-        let (Some(whole), true) = (found.get(0), number == 0 || i as i32 + 1 == number) else { continue };
+        let (Some(whole), true) = (found.get(0), number == 0 || i as i32 + 1 == number) else {
+            continue;
+        };
         out.push_str(&text[last..whole.start()]);
         expand(&found, new, &mut out);
         last = whole.end();
@@ -296,7 +315,9 @@ fn expand(found: &Captures<'_>, new: &str, out: &mut String) {
             continue;
         }
         match chars.next() {
-            Some(digit @ '1'..='9') => out.push_str(found.get(digit as usize - '0' as usize).map_or("", |m| m.as_str())),
+            Some(digit @ '1'..='9') => {
+                out.push_str(found.get(digit as usize - '0' as usize).map_or("", |m| m.as_str()))
+            }
             Some('&') => out.push_str(&found[0]),
             Some('\\') | None => out.push('\\'),
             Some(other) => out.extend(['\\', other]),
@@ -307,7 +328,10 @@ fn expand(found: &Captures<'_>, new: &str, out: &mut String) {
 /// The byte offset of a 1-based character position; `None` if it is past the end.
 fn start_at(text: &str, start: i32) -> Result<Option<usize>> {
     if start <= 0 {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"start\": {start}")));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("invalid value for parameter \"start\": {start}"),
+        ));
     }
     Ok(text.char_indices().map(|(at, _)| at).chain([text.len()]).nth(start as usize - 1))
 }
@@ -320,7 +344,10 @@ fn groups(found: &Captures<'_>) -> Vec<Option<String>> {
 fn only_one(letters: &str, name: &str) -> Result<RegexFlags> {
     let flags = flags(letters)?;
     if flags.all {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{name}() does not support the \"global\" option")));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("{name}() does not support the \"global\" option"),
+        ));
     }
     Ok(flags)
 }
@@ -344,22 +371,40 @@ fn split(text: &str, pattern: &str, letters: &str, name: &str) -> Result<Vec<Opt
 /// The first group if there is one, else the whole match.
 fn substring(text: &str, pattern: &str) -> Result<Option<String>> {
     let regex = compiled(pattern, RegexFlags::default())?;
-    Ok(regex.captures(text, 0)?.and_then(|found| found.get(usize::from(found.len() > 1)).map(|m| m.as_str().to_owned())))
+    Ok(regex
+        .captures(text, 0)?
+        .and_then(|found| found.get(usize::from(found.len() > 1)).map(|m| m.as_str().to_owned())))
 }
 
-fn nth<'t>(pattern: &str, flags: RegexFlags, text: &'t str, start: i32, number: i32) -> Result<Option<Captures<'t>>> {
+fn nth<'t>(
+    pattern: &str,
+    flags: RegexFlags,
+    text: &'t str,
+    start: i32,
+    number: i32,
+) -> Result<Option<Captures<'t>>> {
     start_at(text, start)?;
     if number <= 0 {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"n\": {number}")));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("invalid value for parameter \"n\": {number}"),
+        ));
     }
     let regex = compiled(pattern, flags)?;
-    regex.all(text, start_at(text, start)?).zip(1..).find_map(|(found, at)| (at == number || found.is_err()).then_some(found)).transpose()
+    regex
+        .all(text, start_at(text, start)?)
+        .zip(1..)
+        .find_map(|(found, at)| (at == number || found.is_err()).then_some(found))
+        .transpose()
 }
 
 fn check_group(number: i32) -> Result<()> {
     match number {
         0.. => Ok(()),
-        _ => Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"subexpr\": {number}"))),
+        _ => Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("invalid value for parameter \"subexpr\": {number}"),
+        )),
     }
 }
 
@@ -368,17 +413,37 @@ fn group<'t>(found: &Captures<'t>, number: i32) -> Option<fancy_regex::Match<'t>
     found.get(if found.len() == 1 && number == 1 { 0 } else { number as usize })
 }
 
-fn place(text: &str, pattern: &str, start: i32, number: i32, end: i32, letters: &str, sub: i32) -> Result<i32> {
+fn place(
+    text: &str,
+    pattern: &str,
+    start: i32,
+    number: i32,
+    end: i32,
+    letters: &str,
+    sub: i32,
+) -> Result<i32> {
     if !matches!(end, 0 | 1) {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"endoption\": {end}")));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("invalid value for parameter \"endoption\": {end}"),
+        ));
     }
     check_group(sub)?;
-    let Some(found) = nth(pattern, only_one(letters, "regexp_instr")?, text, start, number)? else { return Ok(0) };
+    let Some(found) = nth(pattern, only_one(letters, "regexp_instr")?, text, start, number)? else {
+        return Ok(0);
+    };
     let at = group(&found, sub).map(|m| if end == 1 { m.end() } else { m.start() });
     Ok(at.map_or(0, |at| text[..at].chars().count() as i32 + 1))
 }
 
-fn part(text: &str, pattern: &str, start: i32, number: i32, letters: &str, sub: i32) -> Result<Option<String>> {
+fn part(
+    text: &str,
+    pattern: &str,
+    start: i32,
+    number: i32,
+    letters: &str,
+    sub: i32,
+) -> Result<Option<String>> {
     check_group(sub)?;
     let found = nth(pattern, only_one(letters, "regexp_substr")?, text, start, number)?;
     Ok(found.and_then(|found| group(&found, sub)).map(|m| m.as_str().to_owned()))
@@ -449,7 +514,10 @@ pub(super) fn all() -> Vec<Overload> {
         returns: ResultType::Type(ArgType::List(&ArgType::List(&ArgType::Text))),
         kernel: matches,
     };
-    all.extend([lists(&[ArgType::Text, ArgType::Text]), lists(&[ArgType::Text, ArgType::Text, ArgType::Text])]);
+    all.extend([
+        lists(&[ArgType::Text, ArgType::Text]),
+        lists(&[ArgType::Text, ArgType::Text, ArgType::Text]),
+    ]);
     all
 }
 
@@ -467,7 +535,9 @@ fn matches(call: &KernelCall<'_>) -> Result<ArrayRef> {
         let flags = flags(if call.args.len() > 2 { text(2) } else { "" })?;
         let regex = compiled(text(1), flags)?;
         for found in regex.all(text(0), Some(0)).take(if flags.all { usize::MAX } else { 1 }) {
-            groups(&found?).into_iter().for_each(|group| out.values().values().append_option(group));
+            groups(&found?)
+                .into_iter()
+                .for_each(|group| out.values().values().append_option(group));
             out.values().append(true);
         }
         out.append(true);
@@ -497,7 +567,12 @@ mod tests {
         for wrong in ["(", "[a", "a**b\\", "(a)\\2", "(?<a>b)"] {
             assert!(is_match("a", wrong, "").is_err(), "{wrong}");
         }
-        assert!(is_match(&"a".repeat(60), "^(a|aa)+\\1(?=b)", "").unwrap_err().message().contains("steps"));
+        assert!(
+            is_match(&"a".repeat(60), "^(a|aa)+\\1(?=b)", "")
+                .unwrap_err()
+                .message()
+                .contains("steps")
+        );
         assert!(flags("z").is_err());
     }
 
@@ -506,8 +581,14 @@ mod tests {
         assert_eq!(replace("foobar", "o+", "X", "").unwrap(), "fXbar");
         assert_eq!(replace("foobarbaz", "b(..)", "X\\1Y", "g").unwrap(), "fooXarYXazY");
         assert_eq!(replace("abc", "b*", "-", "g").unwrap(), "-a--c-");
-        assert_eq!(replace_from("A PostgreSQL function", "a|e|i|o|u", "X", 1, 3, flags("i").unwrap()).unwrap(), "A PostgrXSQL function");
-        let parts = |text, pattern| split(text, pattern, "", "").unwrap().into_iter().flatten().collect::<Vec<_>>();
+        assert_eq!(
+            replace_from("A PostgreSQL function", "a|e|i|o|u", "X", 1, 3, flags("i").unwrap())
+                .unwrap(),
+            "A PostgrXSQL function"
+        );
+        let parts = |text, pattern| {
+            split(text, pattern, "", "").unwrap().into_iter().flatten().collect::<Vec<_>>()
+        };
         assert_eq!(parts("hello world", "\\s+"), ["hello", "world"]);
         assert_eq!(parts("abc", ""), ["a", "b", "c"]);
     }
@@ -523,7 +604,11 @@ mod tests {
             ("abc", "a.c", false),
             ("a_", "a\\_", true),
         ] {
-            assert_eq!(is_match(text, &similar(pattern, "\\").unwrap(), "").unwrap(), expected, "{text} {pattern}");
+            assert_eq!(
+                is_match(text, &similar(pattern, "\\").unwrap(), "").unwrap(),
+                expected,
+                "{text} {pattern}"
+            );
         }
     }
 }

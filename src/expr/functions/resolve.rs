@@ -17,17 +17,24 @@ pub struct ResolvedCall<'a> {
 }
 
 /// Chooses an overload. An argument of type `Null` is untyped: a string literal, NULL or a parameter.
-pub fn resolve<'a>(name: &str, overloads: &'a [Overload], args: &[DataType]) -> Result<ResolvedCall<'a>> {
+pub fn resolve<'a>(
+    name: &str,
+    overloads: &'a [Overload],
+    args: &[DataType],
+) -> Result<ResolvedCall<'a>> {
     let is_operator = !name.starts_with(|c: char| c.is_alphabetic());
     let mut candidates: Vec<&Overload> = overloads.iter().filter(|o| o.accepts(args)).collect();
     // Untyped operands keep the meaning that they had in releases without text search.
-    let is_of_text_search = |o: &Overload| o.args.iter().any(|of| matches!(of, ArgType::TsVector | ArgType::TsQuery));
+    let is_of_text_search =
+        |o: &Overload| o.args.iter().any(|of| matches!(of, ArgType::TsVector | ArgType::TsQuery));
     if args.iter().all(is_untyped) && !candidates.iter().all(|o| is_of_text_search(o)) {
         candidates.retain(|o| !is_of_text_search(o));
     }
     // The same for `halfvec`, which in pgvector makes such calls ambiguous.
     let is_of_halfvec = |o: &Overload| o.args.contains(&ArgType::HalfVector);
-    if !args.iter().any(eddyline_types::vector::is_halfvec) && !candidates.iter().all(|o| is_of_halfvec(o)) {
+    if !args.iter().any(eddyline_types::vector::is_halfvec)
+        && !candidates.iter().all(|o| is_of_halfvec(o))
+    {
         candidates.retain(|o| !is_of_halfvec(o));
     }
     let found = match candidates.as_slice() {
@@ -43,12 +50,18 @@ fn is_untyped(of: &DataType) -> bool {
     *of == DataType::Null
 }
 
-fn select<'a>(candidates: &[&'a Overload], args: &[DataType], is_operator: bool) -> Option<&'a Overload> {
+fn select<'a>(
+    candidates: &[&'a Overload],
+    args: &[DataType],
+    is_operator: bool,
+) -> Option<&'a Overload> {
     let best = |from: Vec<&'a Overload>, score: &dyn Fn(&Overload) -> usize| {
         let most = from.iter().map(|o| score(o)).max().unwrap_or(0);
         from.into_iter().filter(|o| score(o) == most).collect::<Vec<_>>()
     };
-    let exact = |o: &Overload| args.iter().enumerate().filter(|(i, a)| !is_untyped(a) && o.parameter(*i).is(a)).count();
+    let exact = |o: &Overload| {
+        args.iter().enumerate().filter(|(i, a)| !is_untyped(a) && o.parameter(*i).is(a)).count()
+    };
     if let Some(same) = candidates.iter().find(|o| exact(o) == args.len()) {
         return Some(same);
     }
@@ -58,7 +71,9 @@ fn select<'a>(candidates: &[&'a Overload], args: &[DataType], is_operator: bool)
         && is_untyped(left) != is_untyped(right)
     {
         let known = if is_untyped(left) { right } else { left };
-        if let Some(same) = candidates.iter().find(|o| o.parameter(0).is(known) && o.parameter(1).is(known)) {
+        if let Some(same) =
+            candidates.iter().find(|o| o.parameter(0).is(known) && o.parameter(1).is(known))
+        {
             return Some(same);
         }
     }
@@ -67,7 +82,8 @@ fn select<'a>(candidates: &[&'a Overload], args: &[DataType], is_operator: bool)
         let fits = |(i, a): (usize, &DataType)| {
             let wanted = o.parameter(i);
             let category = ArgType::of(a).map(ArgType::category);
-            !is_untyped(a) && (wanted.is(a) || (wanted.is_preferred() && category == Some(wanted.category())))
+            !is_untyped(a)
+                && (wanted.is(a) || (wanted.is_preferred() && category == Some(wanted.category())))
         };
         args.iter().enumerate().filter(|a| fits(*a)).count()
     };
@@ -90,14 +106,17 @@ fn by_category<'a>(mut left: Vec<&'a Overload>, args: &[DataType]) -> Option<Vec
         return None;
     }
     for i in open {
-        let categories: Vec<TypeCategory> = left.iter().map(|o| o.parameter(i).category()).collect();
+        let categories: Vec<TypeCategory> =
+            left.iter().map(|o| o.parameter(i).category()).collect();
         let wanted = match categories.iter().find(|c| **c == TypeCategory::String) {
             Some(string) => *string,
             None if categories.iter().all(|c| *c == categories[0]) => categories[0],
             None => continue,
         };
-        let fits: Vec<&Overload> = left.iter().copied().filter(|o| o.parameter(i).category() == wanted).collect();
-        let preferred: Vec<&Overload> = fits.iter().copied().filter(|o| o.parameter(i).is_preferred()).collect();
+        let fits: Vec<&Overload> =
+            left.iter().copied().filter(|o| o.parameter(i).category() == wanted).collect();
+        let preferred: Vec<&Overload> =
+            fits.iter().copied().filter(|o| o.parameter(i).is_preferred()).collect();
         left = if preferred.is_empty() { fits } else { preferred };
     }
     Some(left)
@@ -119,12 +138,20 @@ fn by_known_type<'a>(left: &[&'a Overload], args: &[DataType]) -> Option<&'a Ove
 impl Overload {
     pub(super) fn parameter(&self, index: usize) -> ArgType {
         let last = self.args.len().saturating_sub(1);
-        self.args.get(if self.variadic { index.min(last) } else { index }).copied().unwrap_or(ArgType::Any)
+        self.args
+            .get(if self.variadic { index.min(last) } else { index })
+            .copied()
+            .unwrap_or(ArgType::Any)
     }
 
     fn accepts(&self, args: &[DataType]) -> bool {
-        let fits = if self.variadic { args.len() >= self.args.len() } else { args.len() == self.args.len() };
-        fits && args.iter().enumerate().all(|(i, a)| is_untyped(a) || self.parameter(i).takes(a)) && self.settle(args).is_some()
+        let fits = if self.variadic {
+            args.len() >= self.args.len()
+        } else {
+            args.len() == self.args.len()
+        };
+        fits && args.iter().enumerate().all(|(i, a)| is_untyped(a) || self.parameter(i).takes(a))
+            && self.settle(args).is_some()
     }
 
     /// The types of a call of this function.
@@ -132,14 +159,22 @@ impl Overload {
         let mut element = None;
         for (i, of) in args.iter().enumerate().filter(|(_, a)| !is_untyped(a)) {
             match (self.parameter(i), of) {
-                (ArgType::AnyArray, DataType::List(f)) => element = Some(common_element(element, f.data_type())?),
-                (ArgType::AnyRange, _) => element = Some(common_element(element, range::element(of)?)?),
+                (ArgType::AnyArray, DataType::List(f)) => {
+                    element = Some(common_element(element, f.data_type())?)
+                }
+                (ArgType::AnyRange, _) => {
+                    element = Some(common_element(element, range::element(of)?)?)
+                }
                 (ArgType::AnyElement, other) => element = Some(common_element(element, other)?),
                 _ => {}
             }
         }
         let element = element.unwrap_or(DataType::Utf8);
-        let range = if self.args.contains(&ArgType::AnyRange) { range::of(&element)? } else { DataType::Null };
+        let range = if self.args.contains(&ArgType::AnyRange) {
+            range::of(&element)?
+        } else {
+            DataType::Null
+        };
         let types = args.iter().enumerate().map(|(i, of)| match self.parameter(i) {
             ArgType::AnyRange => range.clone(),
             ArgType::AnyArray => list_of(element.clone()),
@@ -179,14 +214,23 @@ fn what(name: &str) -> &'static str {
 /// The error for an undefined function or operator (42883).
 pub fn unknown(name: &str, args: &[DataType]) -> Error {
     let (what, call) = (what(name), shown(name, args));
-    let message = if what == "operator" { format!("operator does not exist: {call}") } else { format!("function {call} does not exist") };
+    let message = if what == "operator" {
+        format!("operator does not exist: {call}")
+    } else {
+        format!("function {call} does not exist")
+    };
     Error::user(SqlState::UNDEFINED_FUNCTION, message)
         .with_hint(format!("No {what} matches the given name and argument types. You might need to add explicit type casts."))
 }
 
 fn ambiguous(name: &str, args: &[DataType]) -> Error {
     let (what, call) = (what(name), shown(name, args));
-    let message = if what == "operator" { format!("operator is not unique: {call}") } else { format!("function {call} is not unique") };
-    Error::user(SqlState::AMBIGUOUS_FUNCTION, message)
-        .with_hint(format!("Could not choose a best candidate {what}. You might need to add explicit type casts."))
+    let message = if what == "operator" {
+        format!("operator is not unique: {call}")
+    } else {
+        format!("function {call} is not unique")
+    };
+    Error::user(SqlState::AMBIGUOUS_FUNCTION, message).with_hint(format!(
+        "Could not choose a best candidate {what}. You might need to add explicit type casts."
+    ))
 }

@@ -7,8 +7,14 @@ use super::types::ArgType;
 use super::{Overload, OverloadedFunction, ResultType};
 use crate::memory;
 use crate::operators::time::span;
-use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, BinaryViewArray, PrimitiveArray};
-use arrow::datatypes::{DataType, Decimal256Type, Int32Type, Int64Type, IntervalMonthDayNanoType, TimestampMicrosecondType};
+use arrow::array::{
+    Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, BinaryViewArray,
+    PrimitiveArray,
+};
+use arrow::datatypes::{
+    DataType, Decimal256Type, Int32Type, Int64Type, IntervalMonthDayNanoType,
+    TimestampMicrosecondType,
+};
 use datafusion::logical_expr::ColumnarValue;
 use eddyline_types::numeric::{self, Numeric};
 use eddyline_types::time_zone::Zone;
@@ -54,7 +60,12 @@ impl SeriesColumn for BinaryViewArray {
     type Value = Numeric;
 
     fn at(&self, row: usize) -> Result<Numeric> {
-        let invalid = || Error::user(SqlState::INVALID_PARAMETER_VALUE, "the bounds and the step of a series cannot be NaN or infinity");
+        let invalid = || {
+            Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "the bounds and the step of a series cannot be NaN or infinity",
+            )
+        };
         Some(Numeric::at(self, row)).filter(Numeric::is_finite).ok_or_else(invalid)
     }
 
@@ -86,12 +97,27 @@ fn argument<T: SeriesColumn>(values: &T, row: usize) -> Result<Option<T::Value>>
     values.is_valid(at).then(|| values.at(at)).transpose()
 }
 
-impl<T: SeriesColumn, S: SeriesColumn, A: Fn(T::Value, S::Value) -> Option<T::Value>> SeriesCursor<T, S, A> {
+impl<T: SeriesColumn, S: SeriesColumn, A: Fn(T::Value, S::Value) -> Option<T::Value>>
+    SeriesCursor<T, S, A>
+{
     fn new(args: &[ArrayRef], rows: usize, sign: fn(S::Value) -> Ordering, advance: A) -> Self {
         fn typed<C: SeriesColumn>(values: &ArrayRef) -> C {
-            values.as_any().downcast_ref::<C>().expect("arguments are cast to the signature's types").clone()
+            values
+                .as_any()
+                .downcast_ref::<C>()
+                .expect("arguments are cast to the signature's types")
+                .clone()
         }
-        SeriesCursor { start: typed(&args[0]), stop: typed(&args[1]), step: typed(&args[2]), rows, sign, advance, row: 0, resume: None }
+        SeriesCursor {
+            start: typed(&args[0]),
+            stop: typed(&args[1]),
+            step: typed(&args[2]),
+            rows,
+            sign,
+            advance,
+            row: 0,
+            resume: None,
+        }
     }
 
     /// Appends the current row's values until its series ends or there are `most`. Returns `false` if the series is NULL.
@@ -103,7 +129,10 @@ impl<T: SeriesColumn, S: SeriesColumn, A: Fn(T::Value, S::Value) -> Option<T::Va
         };
         let direction = (self.sign)(step.clone());
         if direction.is_eq() {
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "step size cannot equal zero"));
+            return Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "step size cannot equal zero",
+            ));
         }
         let mut next = self.resume.take().or(Some(start));
         while let Some(value) = next.filter(|value| T::compare(value, &stop) != direction) {
@@ -140,7 +169,9 @@ pub trait SeriesRows: Send {
     fn arrays(&mut self) -> Result<ArrayRef>;
 }
 
-impl<T: SeriesColumn, S: SeriesColumn, A: Fn(T::Value, S::Value) -> Option<T::Value> + Send> SeriesRows for SeriesCursor<T, S, A> {
+impl<T: SeriesColumn, S: SeriesColumn, A: Fn(T::Value, S::Value) -> Option<T::Value> + Send>
+    SeriesRows for SeriesCursor<T, S, A>
+{
     fn next_part(&mut self, most: usize) -> Result<(Vec<u32>, ArrayRef)> {
         let mut owners = Vec::new();
         let mut values = Vec::new();
@@ -164,7 +195,13 @@ impl<T: SeriesColumn, S: SeriesColumn, A: Fn(T::Value, S::Value) -> Option<T::Va
             }
             if let Err(error) = memory::check() {
                 // A series beyond the fixed limit is an error of its row, however much memory there is.
-                return Err(if self.rows == 1 && self.has_more_than(MAX_ELEMENTS - values.len())? { too_large() } else { error });
+                return Err(
+                    if self.rows == 1 && self.has_more_than(MAX_ELEMENTS - values.len())? {
+                        too_large()
+                    } else {
+                        error
+                    },
+                );
             }
             if self.resume.is_none() {
                 lengths.push(is_valid.then_some(values.len() - before));
@@ -184,7 +221,12 @@ impl dyn SeriesRows {
 
 fn numbers<T: ArrowPrimitiveType>(args: &[ArrayRef], rows: usize) -> Box<dyn SeriesRows> {
     let advance = |value: T::Native, step: T::Native| value.add_checked(step).ok();
-    Box::new(SeriesCursor::<PrimitiveArray<T>, PrimitiveArray<T>, _>::new(args, rows, |step| step.compare(T::Native::ZERO), advance))
+    Box::new(SeriesCursor::<PrimitiveArray<T>, PrimitiveArray<T>, _>::new(
+        args,
+        rows,
+        |step| step.compare(T::Native::ZERO),
+        advance,
+    ))
 }
 
 fn cursor(args: &[ArrayRef], rows: usize) -> Result<Box<dyn SeriesRows>> {
@@ -193,18 +235,25 @@ fn cursor(args: &[ArrayRef], rows: usize) -> Result<Box<dyn SeriesRows>> {
         DataType::Int64 => numbers::<Int64Type>(args, rows),
         DataType::BinaryView => {
             let advance = |value: Numeric, step: Numeric| value.add(&step).ok();
-            Box::new(SeriesCursor::<BinaryViewArray, BinaryViewArray, _>::new(args, rows, |step| step.signum().cmp(&0), advance))
+            Box::new(SeriesCursor::<BinaryViewArray, BinaryViewArray, _>::new(
+                args,
+                rows,
+                |step| step.signum().cmp(&0),
+                advance,
+            ))
         }
         DataType::Decimal256(..) => numbers::<Decimal256Type>(args, rows),
         _ => {
-            let zone = args.get(3).and_then(|zone| zone.as_string::<i32>().iter().next()?).map_or(Ok(Zone::UTC), Zone::named)?;
+            let zone = args
+                .get(3)
+                .and_then(|zone| zone.as_string::<i32>().iter().next()?)
+                .map_or(Ok(Zone::UTC), Zone::named)?;
             let advance = move |at, step| add_in(zone, at, step).ok();
-            Box::new(SeriesCursor::<PrimitiveArray<TimestampMicrosecondType>, PrimitiveArray<IntervalMonthDayNanoType>, _>::new(
-                args,
-                rows,
-                |step| span(step).cmp(&0),
-                advance,
-            ))
+            Box::new(SeriesCursor::<
+                PrimitiveArray<TimestampMicrosecondType>,
+                PrimitiveArray<IntervalMonthDayNanoType>,
+                _,
+            >::new(args, rows, |step| span(step).cmp(&0), advance))
         }
     })
 }

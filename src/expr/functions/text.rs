@@ -41,13 +41,18 @@ fn length(text: &str) -> usize {
 
 /// The first `count` characters. A negative count drops that many from the end.
 fn left(text: &str, count: i32) -> &str {
-    let count = if count < 0 { length(text).saturating_sub(count.unsigned_abs() as usize) } else { count as usize };
+    let count = if count < 0 {
+        length(text).saturating_sub(count.unsigned_abs() as usize)
+    } else {
+        count as usize
+    };
     &text[..byte_at(text, count)]
 }
 
 fn right(text: &str, count: i32) -> &str {
     let all = length(text);
-    let skip = if count < 0 { count.unsigned_abs() as usize } else { all.saturating_sub(count as usize) };
+    let skip =
+        if count < 0 { count.unsigned_abs() as usize } else { all.saturating_sub(count as usize) };
     &text[byte_at(text, skip)..]
 }
 
@@ -72,7 +77,9 @@ fn overlay(text: &str, new: &str, from: i32, count: i32) -> Result<String> {
     if from <= 0 {
         return Err(negative_length());
     }
-    let after = from.checked_add(count).ok_or_else(|| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "integer out of range"))?;
+    let after = from
+        .checked_add(count)
+        .ok_or_else(|| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "integer out of range"))?;
     Ok(format!("{}{new}{}", substring(text, 1, Some(from - 1))?, substring(text, after, None)?))
 }
 
@@ -109,20 +116,26 @@ fn replace<'a>(text: &'a str, from: &str, to: &str) -> Result<Cow<'a, str>> {
         return Ok(Cow::Borrowed(text));
     }
     if to.len() > from.len() && text.len().saturating_mul(to.len()) > SMALL {
-        reserve_text(text.len() + text.matches(from).count().saturating_mul(to.len() - from.len()))?;
+        reserve_text(
+            text.len() + text.matches(from).count().saturating_mul(to.len() - from.len()),
+        )?;
     }
     Ok(Cow::Owned(text.replace(from, to)))
 }
 
 fn split_part<'a>(text: &'a str, at: &str, number: i32) -> Result<&'a str> {
     if number == 0 {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "field position must not be zero"));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            "field position must not be zero",
+        ));
     }
     if at.is_empty() {
         return Ok(if number.unsigned_abs() == 1 { text } else { "" });
     }
     let index = number.unsigned_abs() as usize - 1;
-    Ok(if number > 0 { text.split(at).nth(index) } else { text.rsplit(at).nth(index) }.unwrap_or(""))
+    Ok(if number > 0 { text.split(at).nth(index) } else { text.rsplit(at).nth(index) }
+        .unwrap_or(""))
 }
 
 /// The case mapping of a character if it is a single character, else the character itself.
@@ -134,11 +147,19 @@ fn one(mut letters: impl Iterator<Item = char>, letter: char) -> char {
 }
 
 fn upper(text: &str) -> String {
-    if text.is_ascii() { text.to_ascii_uppercase() } else { text.chars().map(|c| one(c.to_uppercase(), c)).collect() }
+    if text.is_ascii() {
+        text.to_ascii_uppercase()
+    } else {
+        text.chars().map(|c| one(c.to_uppercase(), c)).collect()
+    }
 }
 
 fn lower(text: &str) -> String {
-    if text.is_ascii() { text.to_ascii_lowercase() } else { text.chars().map(|c| one(c.to_lowercase(), c)).collect() }
+    if text.is_ascii() {
+        text.to_ascii_lowercase()
+    } else {
+        text.chars().map(|c| one(c.to_lowercase(), c)).collect()
+    }
 }
 
 fn initcap(text: &str) -> String {
@@ -163,17 +184,26 @@ fn translate(text: &str, from: &str, to: &str) -> String {
 fn chr(code: i32) -> Result<String> {
     match u32::try_from(code) {
         Ok(0) => Err(Error::user(SqlState::LIMIT_EXCEEDED, "null character not permitted")),
-        Ok(code) => char::from_u32(code)
-            .map(String::from)
-            .ok_or_else(|| Error::user(SqlState::LIMIT_EXCEEDED, format!("requested character too large for encoding: {code}"))),
-        Err(_) => Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "character number must be positive")),
+        Ok(code) => char::from_u32(code).map(String::from).ok_or_else(|| {
+            Error::user(
+                SqlState::LIMIT_EXCEEDED,
+                format!("requested character too large for encoding: {code}"),
+            )
+        }),
+        Err(_) => {
+            Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "character number must be positive"))
+        }
     }
 }
 
 /// Quotes a string as an SQL literal.
 pub fn quote_literal(text: &str) -> String {
     let quoted = text.replace('\'', "''");
-    if text.contains('\\') { format!("E'{}'", quoted.replace('\\', "\\\\")) } else { format!("'{quoted}'") }
+    if text.contains('\\') {
+        format!("E'{}'", quoted.replace('\\', "\\\\"))
+    } else {
+        format!("'{quoted}'")
+    }
 }
 
 fn string_to_array(text: &str, at: Option<&str>, null: Option<&str>) -> Vec<Option<String>> {
@@ -208,7 +238,10 @@ fn escaped(text: &str) -> Result<String> {
             Some('U') => (1, 8),
             _ => (0, 4),
         };
-        let code = rest.get(skip..skip + digits).filter(|d| d.bytes().all(|b| b.is_ascii_hexdigit())).ok_or_else(wrong)?;
+        let code = rest
+            .get(skip..skip + digits)
+            .filter(|d| d.bytes().all(|b| b.is_ascii_hexdigit()))
+            .ok_or_else(wrong)?;
         let code = u32::from_str_radix(code, 16).map_err(|_| wrong())?;
         out.push(char::from_u32(code).filter(|c| *c != '\0').ok_or_else(wrong)?);
         rest = &rest[skip + digits..];
@@ -223,19 +256,34 @@ fn normalized(text: &str, form: &str) -> Result<String> {
         "NFD" => text.nfd().collect(),
         "NFKC" => text.nfkc().collect(),
         "NFKD" => text.nfkd().collect(),
-        _ => return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid normalization form: {form}"))),
+        _ => {
+            return Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("invalid normalization form: {form}"),
+            ));
+        }
     })
 }
 
 /// The parts of a qualified name. Unless `strict`, anything may follow it.
 fn identifiers(text: &str, strict: bool) -> Result<Vec<Option<String>>> {
-    static PART: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r#"^\s*(?:"((?:[^"]|"")+)"|([A-Za-z_[^\x00-\x7f]][\w$[^\x00-\x7f]]*))\s*"#).expect("a valid pattern"));
-    let wrong = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("string is not a valid identifier: \"{text}\""));
+    static PART: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r#"^\s*(?:"((?:[^"]|"")+)"|([A-Za-z_[^\x00-\x7f]][\w$[^\x00-\x7f]]*))\s*"#)
+            .expect("a valid pattern")
+    });
+    let wrong = || {
+        Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("string is not a valid identifier: \"{text}\""),
+        )
+    };
     let (mut parts, mut rest) = (Vec::new(), text);
     loop {
         let found = PART.captures(rest).ok_or_else(wrong)?;
-        parts.push(Some(found.get(1).map_or_else(|| found[2].to_ascii_lowercase(), |quoted| quoted.as_str().replace("\"\"", "\""))));
+        parts.push(Some(found.get(1).map_or_else(
+            || found[2].to_ascii_lowercase(),
+            |quoted| quoted.as_str().replace("\"\"", "\""),
+        )));
         rest = &rest[found[0].len()..];
         match rest.strip_prefix('.') {
             Some(next) => rest = next,
@@ -317,7 +365,12 @@ pub(super) fn all() -> Vec<Overload> {
 fn to_arrays(call: &super::kernel::KernelCall<'_>) -> Result<ArrayRef> {
     use super::kernel::{Emit, KernelType};
     let column = |i: usize| call.args.get(i).map(|a| a.as_string::<i32>());
-    let text = |i: usize, row: usize| column(i).map(|c| (c, call.at(i, row))).filter(|(c, at)| c.is_valid(*at)).map(|(c, at)| c.value(at));
+    let text = |i: usize, row: usize| {
+        column(i)
+            .map(|c| (c, call.at(i, row)))
+            .filter(|(c, at)| c.is_valid(*at))
+            .map(|(c, at)| c.value(at))
+    };
     let mut out = TextList::builder(call.rows);
     for row in 0..call.rows {
         memory::check()?;
@@ -334,7 +387,13 @@ mod tests {
     #[test]
     fn parts_count_characters() {
         assert_eq!(
-            (left("日本語", 2), left("hello", -2), left("a", -5), right("日本語", 1), right("hello", -2)),
+            (
+                left("日本語", 2),
+                left("hello", -2),
+                left("a", -5),
+                right("日本語", 1),
+                right("hello", -2)
+            ),
             ("日本", "hel", "", "語", "llo")
         );
         assert_eq!(substring("abc", 0, Some(2)).unwrap(), "a");
@@ -343,17 +402,27 @@ mod tests {
         assert_eq!(substring("abc", i32::MIN, Some(i32::MAX)).unwrap(), "");
         assert_eq!(substring("abc", 2, Some(i32::MAX)).unwrap(), "bc");
         assert_eq!(overlay("abcdef", "XX", 2, 2).unwrap(), "aXXdef");
-        assert_eq!((split_part("a,b,c", ",", -1).unwrap(), split_part("a", "", 2).unwrap()), ("c", ""));
-        assert_eq!((pad("5", 3, "0", true).unwrap(), pad("abc", 2, "x", false).unwrap()), ("005".into(), "ab".into()));
+        assert_eq!(
+            (split_part("a,b,c", ",", -1).unwrap(), split_part("a", "", 2).unwrap()),
+            ("c", "")
+        );
+        assert_eq!(
+            (pad("5", 3, "0", true).unwrap(), pad("abc", 2, "x", false).unwrap()),
+            ("005".into(), "ab".into())
+        );
         assert!(repeat("abc", i32::MAX).is_err() && pad("", i32::MAX, "x", true).is_err());
     }
 
     #[test]
     fn words_are_quoted_where_they_must_be() {
         assert_eq!(
-            [quote_ident("abc_1"), quote_ident("A b"), quote_ident("select"), quote_ident("1a")].map(|s| s.into_owned()),
+            [quote_ident("abc_1"), quote_ident("A b"), quote_ident("select"), quote_ident("1a")]
+                .map(|s| s.into_owned()),
             ["abc_1", "\"A b\"", "\"select\"", "\"1a\""]
         );
-        assert_eq!((quote_literal("it's"), quote_literal("a\\b")), ("'it''s'".into(), "E'a\\\\b'".into()));
+        assert_eq!(
+            (quote_literal("it's"), quote_literal("a\\b")),
+            ("'it''s'".into(), "E'a\\\\b'".into())
+        );
     }
 }

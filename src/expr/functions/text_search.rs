@@ -1,18 +1,23 @@
 //! Functions and operators of `tsvector` and `tsquery`. The binder adds the configuration where a call leaves it out.
 
 use super::json_modify::strings;
-use super::kernel::{Bool, Emit, Float4, Float4List, Int4, JsonText, Jsonb, KernelType, Text, TextList, functions};
+use super::kernel::{
+    Bool, Emit, Float4, Float4List, Int4, JsonText, Jsonb, KernelType, Text, TextList, functions,
+};
 use super::types::ArgType;
 use super::{Overload, ResultType};
 use crate::text_search::{
-    DEFAULT_WEIGHTS, DocumentBuilder, HeadlineOptions, QueryMatcher, TextSearchConfig, cover_density_rank, frequency_rank, headline,
-    phrase_query, plain_query, to_query, web_query,
+    DEFAULT_WEIGHTS, DocumentBuilder, HeadlineOptions, QueryMatcher, TextSearchConfig,
+    cover_density_rank, frequency_rank, headline, phrase_query, plain_query, to_query, web_query,
 };
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder};
 use arrow::datatypes::Float32Type;
 use eddyline_types::json::scan::JsonScanner;
 use eddyline_types::json::{self, Json, JsonKind};
-use eddyline_types::text_search::{Lexeme, LexemeMap, LexemePosition, QueryItem, TextSearchType, TsQuery, TsVector, check_lexeme, encoded};
+use eddyline_types::text_search::{
+    Lexeme, LexemeMap, LexemePosition, QueryItem, TextSearchType, TsQuery, TsVector, check_lexeme,
+    encoded,
+};
 use eddyline_types::{Error, Result, SqlState};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -125,30 +130,59 @@ fn json_text_strings(text: &str) -> Result<Vec<String>> {
 }
 
 /// The lexemes for which `change` gives positions.
-fn rebuilt<'a, P: IntoIterator<Item = LexemePosition>>(document: TsVector<'a>, change: impl Fn(Lexeme<'a>) -> Option<P>) -> LexemeMap {
-    LexemeMap(document.lexemes().filter_map(|lexeme| Some((lexeme.text.to_vec(), change(lexeme)?.into_iter().collect()))).collect())
+fn rebuilt<'a, P: IntoIterator<Item = LexemePosition>>(
+    document: TsVector<'a>,
+    change: impl Fn(Lexeme<'a>) -> Option<P>,
+) -> LexemeMap {
+    LexemeMap(
+        document
+            .lexemes()
+            .filter_map(|lexeme| {
+                Some((lexeme.text.to_vec(), change(lexeme)?.into_iter().collect()))
+            })
+            .collect(),
+    )
 }
 
 fn concatenated(left: TsVector<'_>, right: TsVector<'_>) -> LexemeMap {
-    let shift =
-        left.lexemes().filter_map(|lexeme| lexeme.positions().next_back()).map(|last| usize::from(last.position)).max().unwrap_or(0);
+    let shift = left
+        .lexemes()
+        .filter_map(|lexeme| lexeme.positions().next_back())
+        .map(|last| usize::from(last.position))
+        .max()
+        .unwrap_or(0);
     let mut both = rebuilt(left, |lexeme| Some(lexeme.positions()));
     for lexeme in right.lexemes() {
-        both.add(lexeme.text, lexeme.positions().map(|at| LexemePosition::new(usize::from(at.position) + shift, at.weight)));
+        both.add(
+            lexeme.text,
+            lexeme
+                .positions()
+                .map(|at| LexemePosition::new(usize::from(at.position) + shift, at.weight)),
+        );
     }
     both
 }
 
 fn weight_named(text: &str) -> Result<u8> {
-    let unknown = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("unrecognized weight: \"{text}\""));
+    let unknown = || {
+        Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("unrecognized weight: \"{text}\""))
+    };
     text.chars().next().and_then(LexemePosition::weight_of).ok_or_else(unknown)
 }
 
-fn weighted(document: TsVector<'_>, weight: &str, is_chosen: impl Fn(&[u8]) -> bool) -> Result<LexemeMap> {
+fn weighted(
+    document: TsVector<'_>,
+    weight: &str,
+    is_chosen: impl Fn(&[u8]) -> bool,
+) -> Result<LexemeMap> {
     let weight = weight_named(weight)?;
     Ok(rebuilt(document, |lexeme| {
         let is_chosen = is_chosen(lexeme.text);
-        Some(lexeme.positions().map(move |at| if is_chosen { LexemePosition { weight, ..at } } else { at }))
+        Some(
+            lexeme
+                .positions()
+                .map(move |at| if is_chosen { LexemePosition { weight, ..at } } else { at }),
+        )
     }))
 }
 
@@ -157,16 +191,19 @@ fn lexeme_set(lexemes: &ArrayRef) -> BTreeSet<&[u8]> {
 }
 
 fn without_nulls<'a>(texts: &'a ArrayRef, what: &str) -> Result<Vec<&'a str>> {
-    strings(texts)
-        .collect::<Option<_>>()
-        .ok_or_else(|| Error::user(SqlState::NULL_NOT_ALLOWED, format!("{what} array may not contain nulls")))
+    strings(texts).collect::<Option<_>>().ok_or_else(|| {
+        Error::user(SqlState::NULL_NOT_ALLOWED, format!("{what} array may not contain nulls"))
+    })
 }
 
 fn from_array(lexemes: &ArrayRef) -> Result<LexemeMap> {
     let mut document = LexemeMap::default();
     for lexeme in without_nulls(lexemes, "lexeme")? {
         if lexeme.is_empty() {
-            return Err(Error::user(SqlState("2200F"), "lexeme array may not contain empty strings"));
+            return Err(Error::user(
+                SqlState("2200F"),
+                "lexeme array may not contain empty strings",
+            ));
         }
         check_lexeme(lexeme)?;
         document.add(lexeme.as_bytes(), []);
@@ -175,9 +212,11 @@ fn from_array(lexemes: &ArrayRef) -> Result<LexemeMap> {
 }
 
 fn filtered(document: TsVector<'_>, weights: &ArrayRef) -> Result<LexemeMap> {
-    let weights: Vec<u8> = without_nulls(weights, "weight")?.into_iter().map(weight_named).collect::<Result<_>>()?;
+    let weights: Vec<u8> =
+        without_nulls(weights, "weight")?.into_iter().map(weight_named).collect::<Result<_>>()?;
     Ok(rebuilt(document, |lexeme| {
-        Some(Vec::from_iter(lexeme.positions().filter(|at| weights.contains(&at.weight)))).filter(|kept| !kept.is_empty())
+        Some(Vec::from_iter(lexeme.positions().filter(|at| weights.contains(&at.weight))))
+            .filter(|kept| !kept.is_empty())
     }))
 }
 
@@ -187,10 +226,15 @@ fn rank_weights(given: &ArrayRef) -> Result<[f32; 4]> {
         return Err(Error::user(SqlState("2202E"), "array of weight is too short"));
     }
     if given.null_count() > 0 {
-        return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "array of weight must not contain nulls"));
+        return Err(Error::user(
+            SqlState::NULL_NOT_ALLOWED,
+            "array of weight must not contain nulls",
+        ));
     }
     let given = given.as_primitive::<Float32Type>();
-    let weights = std::array::from_fn(|at| if given.value(at) >= 0.0 { given.value(at) } else { DEFAULT_WEIGHTS[at] });
+    let weights = std::array::from_fn(|at| {
+        if given.value(at) >= 0.0 { given.value(at) } else { DEFAULT_WEIGHTS[at] }
+    });
     if weights.iter().any(|weight| *weight > 1.0) {
         Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "weight out of range"))
     } else {

@@ -5,16 +5,32 @@ use eddyline_types::time_parse::days_from_civil;
 pub(super) const SECOND: i64 = 1_000_000;
 pub(super) const DAY: i64 = 86_400 * SECOND;
 
-pub(super) const MONTHS: [&str; 12] =
-    ["January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November", "December"];
-pub(super) const DAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
-pub(super) const ROMAN: [&str; 12] = ["I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII"];
+pub(super) const MONTHS: [&str; 12] = [
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
+];
+pub(super) const DAYS: [&str; 7] =
+    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
+pub(super) const ROMAN: [&str; 12] =
+    ["I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII"];
 
 /// Template patterns, each before its prefixes. All match in upper and lower case; month and day names also match capitalized.
 const FIELDS: [&str; 57] = [
-    "A.D.", "A.M.", "AD", "AM", "B.C.", "BC", "CC", "DAY", "DDD", "DD", "DY", "Day", "Dy", "D", "FF1", "FF2", "FF3", "FF4", "FF5", "FF6",
-    "HH24", "HH12", "HH", "IDDD", "ID", "IW", "IYYY", "IYY", "IY", "I", "J", "MI", "MM", "MONTH", "MON", "MS", "Month", "Mon", "OF",
-    "P.M.", "PM", "Q", "RM", "SSSSS", "SSSS", "SS", "TZH", "TZM", "TZ", "US", "WW", "W", "Y,YYY", "YYYY", "YYY", "YY", "Y",
+    "A.D.", "A.M.", "AD", "AM", "B.C.", "BC", "CC", "DAY", "DDD", "DD", "DY", "Day", "Dy", "D",
+    "FF1", "FF2", "FF3", "FF4", "FF5", "FF6", "HH24", "HH12", "HH", "IDDD", "ID", "IW", "IYYY",
+    "IYY", "IY", "I", "J", "MI", "MM", "MONTH", "MON", "MS", "Month", "Mon", "OF", "P.M.", "PM",
+    "Q", "RM", "SSSSS", "SSSS", "SS", "TZH", "TZM", "TZ", "US", "WW", "W", "Y,YYY", "YYYY", "YYY",
+    "YY", "Y",
 ];
 
 /// A piece of a template.
@@ -50,7 +66,10 @@ fn parse(template: &str) -> Vec<TimeToken> {
             continue;
         }
         let (mut plain, mut after) = (false, rest);
-        while let Some((prefix, behind)) = ["FM", "fm", "FX", "fx", "TM", "tm"].iter().find_map(|p| Some((*p, after.strip_prefix(p)?))) {
+        while let Some((prefix, behind)) = ["FM", "fm", "FX", "fx", "TM", "tm"]
+            .iter()
+            .find_map(|p| Some((*p, after.strip_prefix(p)?)))
+        {
             plain |= prefix.eq_ignore_ascii_case("FM");
             after = behind;
         }
@@ -64,11 +83,18 @@ fn parse(template: &str) -> Vec<TimeToken> {
                 items.push(TimeToken::Text(std::mem::take(&mut text)));
             }
             rest = &after[name.len()..];
-            let ordinal = [("TH", true), ("th", false)].iter().find_map(|(th, large)| Some((rest.strip_prefix(th)?, *large)));
+            let ordinal = [("TH", true), ("th", false)]
+                .iter()
+                .find_map(|(th, large)| Some((rest.strip_prefix(th)?, *large)));
             if let Some((behind, _)) = ordinal {
                 rest = behind;
             }
-            items.push(TimeToken::Field { name, small, plain, ordinal: ordinal.map(|(_, large)| large) });
+            items.push(TimeToken::Field {
+                name,
+                small,
+                plain,
+                ordinal: ordinal.map(|(_, large)| large),
+            });
             continue 'next;
         }
         if after.len() < rest.len() {

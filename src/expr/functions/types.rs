@@ -132,7 +132,11 @@ impl ArgType {
             ArgType::TsVector => TextSearchType::Vector.data_type(),
             ArgType::TsQuery => TextSearchType::Query.data_type(),
             ArgType::List(element) => list_of(element.arrow()),
-            ArgType::AnyRange | ArgType::AnyArray | ArgType::AnyElement | ArgType::AnyNonArray | ArgType::Any => DataType::Null,
+            ArgType::AnyRange
+            | ArgType::AnyArray
+            | ArgType::AnyElement
+            | ArgType::AnyNonArray
+            | ArgType::Any => DataType::Null,
         }
     }
 
@@ -160,7 +164,11 @@ impl ArgType {
             | ArgType::Decimal
             | ArgType::LegacyNumeric => TypeCategory::Number,
             ArgType::Text => TypeCategory::String,
-            ArgType::Date | ArgType::Time | ArgType::TimeTz | ArgType::Timestamp | ArgType::Timestamptz => TypeCategory::Time,
+            ArgType::Date
+            | ArgType::Time
+            | ArgType::TimeTz
+            | ArgType::Timestamp
+            | ArgType::Timestamptz => TypeCategory::Time,
             ArgType::Interval => TypeCategory::Span,
             ArgType::Inet | ArgType::Cidr => TypeCategory::Network,
             ArgType::List(_) | ArgType::AnyArray => TypeCategory::Array,
@@ -182,7 +190,13 @@ impl ArgType {
     pub(crate) fn is_preferred(self) -> bool {
         matches!(
             self,
-            ArgType::Bool | ArgType::Float8 | ArgType::Text | ArgType::Timestamptz | ArgType::Interval | ArgType::Inet | ArgType::Jsonb
+            ArgType::Bool
+                | ArgType::Float8
+                | ArgType::Text
+                | ArgType::Timestamptz
+                | ArgType::Interval
+                | ArgType::Inet
+                | ArgType::Jsonb
         )
     }
 
@@ -191,10 +205,15 @@ impl ArgType {
         use ArgType as T;
         match self {
             T::Any | T::AnyElement => return true,
-            T::AnyArray => return matches!(from, DataType::List(_)) && eddyline_types::map::parts(from).is_none(),
+            T::AnyArray => {
+                return matches!(from, DataType::List(_))
+                    && eddyline_types::map::parts(from).is_none();
+            }
             T::AnyRange => return range::is_range(from),
             T::AnyNonArray => return !matches!(from, DataType::List(_)),
-            T::List(element) => return matches!(from, DataType::List(f) if element.takes(f.data_type())),
+            T::List(element) => {
+                return matches!(from, DataType::List(f) if element.takes(f.data_type()));
+            }
             _ => {}
         }
         let Some(from) = ArgType::of(from) else { return false };

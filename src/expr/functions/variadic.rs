@@ -20,12 +20,16 @@ struct ArgumentTexts<'a> {
 
 impl<'a> ArgumentTexts<'a> {
     fn new(call: &'a KernelCall<'a>) -> Self {
-        ArgumentTexts { call, columns: call.args.iter().map(|a| TextColumn::new(a.as_ref())).collect() }
+        ArgumentTexts {
+            call,
+            columns: call.args.iter().map(|a| TextColumn::new(a.as_ref())).collect(),
+        }
     }
 
     /// `None`: NULL.
     fn get(&self, argument: usize, row: usize) -> Option<String> {
-        (!self.call.is_null(argument, row)).then(|| self.columns[argument].text(self.call.at(argument, row)))
+        (!self.call.is_null(argument, row))
+            .then(|| self.columns[argument].text(self.call.at(argument, row)))
     }
 
     /// The text that a cast gives, with booleans spelled out.
@@ -34,15 +38,19 @@ impl<'a> ArgumentTexts<'a> {
         Some(match (&self.columns[argument], text.as_str()) {
             (TextColumn::Bool(_), "t") => "true".into(),
             (TextColumn::Bool(_), _) => "false".into(),
-            (TextColumn::Network(values), _) => {
-                eddyline_types::network::InetValue::decode(values.value(self.call.at(argument, row))).text(true)
-            }
+            (TextColumn::Network(values), _) => eddyline_types::network::InetValue::decode(
+                values.value(self.call.at(argument, row)),
+            )
+            .text(true),
             _ => text,
         })
     }
 }
 
-fn texts(call: &KernelCall<'_>, value: impl Fn(&ArgumentTexts<'_>, usize) -> Result<Option<String>>) -> Result<ArrayRef> {
+fn texts(
+    call: &KernelCall<'_>,
+    value: impl Fn(&ArgumentTexts<'_>, usize) -> Result<Option<String>>,
+) -> Result<ArrayRef> {
     let texts = ArgumentTexts::new(call);
     let mut out = StringBuilder::with_capacity(call.rows, call.rows * 16);
     for row in 0..call.rows {
@@ -57,7 +65,11 @@ fn concat(call: &KernelCall<'_>) -> Result<ArrayRef> {
 }
 
 fn concat_ws(call: &KernelCall<'_>) -> Result<ArrayRef> {
-    texts(call, |t, row| Ok(t.get(0, row).map(|by| (1..call.args.len()).filter_map(|i| t.get(i, row)).collect::<Vec<_>>().join(&by))))
+    texts(call, |t, row| {
+        Ok(t.get(0, row).map(|by| {
+            (1..call.args.len()).filter_map(|i| t.get(i, row)).collect::<Vec<_>>().join(&by)
+        }))
+    })
 }
 
 fn join(call: &KernelCall<'_>) -> Result<ArrayRef> {
@@ -73,7 +85,9 @@ fn format(template: &str, t: &ArgumentTexts<'_>, row: usize) -> Result<String> {
     let mut out = String::with_capacity(template.len() + 16);
     let mut next = 1;
     let mut rest = template;
-    let unterminated = || invalid("unterminated format() type specifier").with_hint("For a single \"%\" use \"%%\".");
+    let unterminated = || {
+        invalid("unterminated format() type specifier").with_hint("For a single \"%\" use \"%%\".")
+    };
     // The number that the text begins with.
     let number = |rest: &mut &str| -> Result<Option<usize>> {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
@@ -82,14 +96,21 @@ fn format(template: &str, t: &ArgumentTexts<'_>, row: usize) -> Result<String> {
         if digits == 0 {
             Ok(None)
         } else {
-            number.parse().map(Some).map_err(|_| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "number is out of range"))
+            number
+                .parse()
+                .map(Some)
+                .map_err(|_| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "number is out of range"))
         }
     };
     let argument = |position: usize| {
         if position == 0 {
             return Err(invalid("format specifies argument 0, but arguments are numbered from 1"));
         }
-        if position >= t.columns.len() { Err(invalid("too few arguments for format()")) } else { Ok(t.get(position, row)) }
+        if position >= t.columns.len() {
+            Err(invalid("too few arguments for format()"))
+        } else {
+            Ok(t.get(position, row))
+        }
     };
     while let Some(at) = rest.find('%') {
         out.push_str(&rest[..at]);
@@ -113,13 +134,19 @@ fn format(template: &str, t: &ArgumentTexts<'_>, row: usize) -> Result<String> {
             let from = number(&mut rest)?;
             let place = match from {
                 Some(from) => {
-                    rest = rest.strip_prefix('$').ok_or_else(|| invalid("width argument position must be ended by \"$\""))?;
+                    rest = rest
+                        .strip_prefix('$')
+                        .ok_or_else(|| invalid("width argument position must be ended by \"$\""))?;
                     from
                 }
                 None => next,
             };
             next = place + 1;
-            let given: i64 = argument(place)?.as_deref().unwrap_or("0").parse().map_err(|_| invalid("width must be a number"))?;
+            let given: i64 = argument(place)?
+                .as_deref()
+                .unwrap_or("0")
+                .parse()
+                .map_err(|_| invalid("width must be a number"))?;
             on_the_left |= given < 0;
             width = Some(given.unsigned_abs() as usize);
         } else if width.is_none() {
@@ -130,10 +157,16 @@ fn format(template: &str, t: &ArgumentTexts<'_>, row: usize) -> Result<String> {
         let place = position.unwrap_or(next);
         next = place + 1;
         if !matches!(letter, 's' | 'I' | 'L') {
-            return Err(invalid(format!("unrecognized format() type specifier \"{letter}\"")).with_hint("For a single \"%\" use \"%%\"."));
+            return Err(invalid(format!("unrecognized format() type specifier \"{letter}\""))
+                .with_hint("For a single \"%\" use \"%%\"."));
         }
         let value = match (letter, argument(place)?) {
-            ('I', None) => return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "null values cannot be formatted as an SQL identifier")),
+            ('I', None) => {
+                return Err(Error::user(
+                    SqlState::NULL_NOT_ALLOWED,
+                    "null values cannot be formatted as an SQL identifier",
+                ));
+            }
             ('I', Some(name)) => quote_ident(&name).into_owned(),
             ('L', None) => "NULL".into(),
             ('L', Some(text)) => quote_literal(&text),
@@ -156,27 +189,42 @@ fn format_array(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let values = elements(call, 1);
     texts(call, |t, row| {
         let listed = range(call, 1, row).into_iter().flatten().map(|at| values.slice(at, 1));
-        let spread = KernelCall { args: [call.args[0].slice(0, 1)].into_iter().chain(listed).collect(), rows: 1, result: call.result };
+        let spread = KernelCall {
+            args: [call.args[0].slice(0, 1)].into_iter().chain(listed).collect(),
+            rows: 1,
+            result: call.result,
+        };
         t.get(0, row).map(|template| format(&template, &ArgumentTexts::new(&spread), 0)).transpose()
     })
 }
 
 fn count(call: &KernelCall<'_>, of_null: bool) -> Result<ArrayRef> {
-    let counted = (0..call.rows).map(|row| (0..call.args.len()).filter(|i| call.is_null(*i, row) == of_null).count() as i32);
+    let counted = (0..call.rows).map(|row| {
+        (0..call.args.len()).filter(|i| call.is_null(*i, row) == of_null).count() as i32
+    });
     Ok(Arc::new(Int32Array::from_iter_values(counted)))
 }
 
 /// Joins elements. NULLs are omitted unless a null string is given.
 fn array_to_string(call: &KernelCall<'_>) -> Result<ArrayRef> {
-    fn write(elements: &ArrayRef, by: &str, null: Option<&str>, first: &mut bool, out: &mut String) {
+    fn write(
+        elements: &ArrayRef,
+        by: &str,
+        null: Option<&str>,
+        first: &mut bool,
+        out: &mut String,
+    ) {
         if let DataType::List(_) = elements.data_type() {
             let lists = elements.as_list::<i32>();
-            (0..lists.len()).filter(|i| lists.is_valid(*i)).for_each(|i| write(&lists.value(i), by, null, first, out));
+            (0..lists.len())
+                .filter(|i| lists.is_valid(*i))
+                .for_each(|i| write(&lists.value(i), by, null, first, out));
             return;
         }
         let texts = TextColumn::new(elements.as_ref());
         for i in 0..elements.len() {
-            let text = if elements.is_valid(i) { Some(texts.text(i)) } else { null.map(str::to_owned) };
+            let text =
+                if elements.is_valid(i) { Some(texts.text(i)) } else { null.map(str::to_owned) };
             if let Some(text) = text {
                 if !std::mem::take(first) {
                     out.push_str(by);
@@ -197,21 +245,27 @@ fn array_to_string(call: &KernelCall<'_>) -> Result<ArrayRef> {
 
 pub(super) fn all() -> Vec<Overload> {
     let text = ResultType::Type(ArgType::Text);
-    let new = |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
+    let new =
+        |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
     vec![
         new("concat", &[ArgType::Any], true, text, concat),
         new("concat_ws", &[ArgType::Text, ArgType::Any], true, text, concat_ws),
         new("format", &[ArgType::Text], false, text, |call| {
-            texts(call, |t, row| t.get(0, row).map(|template| format(&template, t, row)).transpose())
+            texts(call, |t, row| {
+                t.get(0, row).map(|template| format(&template, t, row)).transpose()
+            })
         }),
         new("format", &[ArgType::Text, ArgType::Any], true, text, |call| {
-            texts(call, |t, row| t.get(0, row).map(|template| format(&template, t, row)).transpose())
+            texts(call, |t, row| {
+                t.get(0, row).map(|template| format(&template, t, row)).transpose()
+            })
         }),
         new("eddy_format", &[ArgType::Text, ArgType::AnyArray], false, text, format_array),
         new("eddy_styled", &[ArgType::Any, ArgType::Text], true, text, |call| {
             // Stored constraints of earlier releases have fewer settings.
-            let style =
-                TextStyle::parse([1, 2, 3, 4].map(|at| call.args.get(at).map_or("", |setting| setting.as_string::<i32>().value(0))));
+            let style = TextStyle::parse([1, 2, 3, 4].map(|at| {
+                call.args.get(at).map_or("", |setting| setting.as_string::<i32>().value(0))
+            }));
             let column = TextColumn::new(call.args[0].as_ref()).styled(style);
             texts(call, |_, row| Ok((!call.is_null(0, row)).then(|| column.text(call.at(0, row)))))
         }),
@@ -221,12 +275,24 @@ pub(super) fn all() -> Vec<Overload> {
             texts(call, |t, row| Ok(t.cast(0, row).map(|v| quote_literal(&v))))
         }),
         new("quote_nullable", &[ArgType::AnyElement], false, text, |call| {
-            texts(call, |t, row| Ok(Some(t.cast(0, row).map_or("NULL".into(), |v| quote_literal(&v)))))
+            texts(call, |t, row| {
+                Ok(Some(t.cast(0, row).map_or("NULL".into(), |v| quote_literal(&v))))
+            })
         }),
-        new("num_nulls", &[ArgType::Any], true, ResultType::Type(ArgType::Int4), |call| count(call, true)),
-        new("num_nonnulls", &[ArgType::Any], true, ResultType::Type(ArgType::Int4), |call| count(call, false)),
+        new("num_nulls", &[ArgType::Any], true, ResultType::Type(ArgType::Int4), |call| {
+            count(call, true)
+        }),
+        new("num_nonnulls", &[ArgType::Any], true, ResultType::Type(ArgType::Int4), |call| {
+            count(call, false)
+        }),
         new("array_to_string", &[ArgType::AnyArray, ArgType::Text], false, text, array_to_string),
-        new("array_to_string", &[ArgType::AnyArray, ArgType::Text, ArgType::Text], false, text, array_to_string),
+        new(
+            "array_to_string",
+            &[ArgType::AnyArray, ArgType::Text, ArgType::Text],
+            false,
+            text,
+            array_to_string,
+        ),
     ]
 }
 

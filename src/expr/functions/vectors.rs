@@ -76,13 +76,19 @@ fn squared_distance(of: VectorType, a: &[f32], b: &[f32]) -> Result<f64> {
     of.check_operands(a, b).map(|()| f64::from(vector::squared_l2(a, b)))
 }
 
-fn paired(of: VectorType, a: &[f32], b: &[f32], combine: impl Fn(f32, f32) -> f32) -> Result<Vec<f32>> {
+fn paired(
+    of: VectorType,
+    a: &[f32],
+    b: &[f32],
+    combine: impl Fn(f32, f32) -> f32,
+) -> Result<Vec<f32>> {
     of.check_operands(a, b).map(|()| a.iter().zip(b).map(|(a, b)| combine(*a, *b)).collect())
 }
 
 fn product(of: VectorType, a: &[f32], b: &[f32]) -> Result<Vec<f32>> {
     let is_lost = a.iter().zip(b).any(|(a, b)| of.round(a * b) == 0.0 && *a != 0.0 && *b != 0.0);
-    paired(of, a, b, |a, b| a * b).and_then(|all| if is_lost { Err(out_of_range("underflow")) } else { Ok(all) })
+    paired(of, a, b, |a, b| a * b)
+        .and_then(|all| if is_lost { Err(out_of_range("underflow")) } else { Ok(all) })
 }
 
 fn subvector(all: &[f32], start: i32, count: i32) -> Vec<f32> {
@@ -99,7 +105,11 @@ fn misplaced_embedding(_options: eddyline_types::json::Json<'_>, _text: &str) ->
 fn of_length(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let dimensions = call.args[1].as_primitive::<Int32Type>().value(0) as usize;
     map_elements(&call.args[0], &|values| {
-        VectorColumn::new(values).iter().flatten().try_for_each(|value| vector::check_length(value, dimensions)).map(|()| values.clone())
+        VectorColumn::new(values)
+            .iter()
+            .flatten()
+            .try_for_each(|value| vector::check_length(value, dimensions))
+            .map(|()| values.clone())
     })
 }
 

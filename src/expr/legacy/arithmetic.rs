@@ -57,13 +57,18 @@ fn from_scaled(value: i256, scale: u32) -> Result<i256, ArrowError> {
         Ordering::Equal => checked(value),
         Ordering::Greater if scale - SCALE > 76 => Ok(i256::ZERO),
         Ordering::Greater => checked(divide_rounded(value, pow10(scale - SCALE))),
-        Ordering::Less => value.checked_mul(pow10(SCALE - scale)).ok_or_else(overflow).and_then(checked),
+        Ordering::Less => {
+            value.checked_mul(pow10(SCALE - scale)).ok_or_else(overflow).and_then(checked)
+        }
     }
 }
 
 /// Converts an integer.
 pub fn whole(value: i64) -> Result<i256, ArrowError> {
-    i256::from_i128(i128::from(value)).checked_mul(pow10(SCALE)).ok_or_else(overflow).and_then(checked)
+    i256::from_i128(i128::from(value))
+        .checked_mul(pow10(SCALE))
+        .ok_or_else(overflow)
+        .and_then(checked)
 }
 
 /// `a - b`.
@@ -82,7 +87,11 @@ pub fn multiply(a: i256, b: i256) -> Result<i256, ArrowError> {
         if sa + sb <= SCALE {
             return Err(overflow());
         }
-        let longer = if a.wrapping_abs() > b.wrapping_abs() && sa > 0 || sb == 0 { (&mut a, &mut sa) } else { (&mut b, &mut sb) };
+        let longer = if a.wrapping_abs() > b.wrapping_abs() && sa > 0 || sb == 0 {
+            (&mut a, &mut sa)
+        } else {
+            (&mut b, &mut sb)
+        };
         *longer.0 = divide_rounded(*longer.0, pow10(1));
         *longer.1 -= 1;
     }
@@ -165,7 +174,10 @@ pub fn root(a: i256, b: i256) -> Result<i256, ArrowError> {
     }
     let scale = (SCALE + more) / 2;
     let root = whole_root(value);
-    from_scaled(if scale > digits { divide_rounded(root, pow10(scale - digits)) } else { root }, scale.min(digits))
+    from_scaled(
+        if scale > digits { divide_rounded(root, pow10(scale - digits)) } else { root },
+        scale.min(digits),
+    )
 }
 
 /// [`divide`] for integers such as sums and counts. Avoids 256-bit arithmetic unless the divisor is very large.
@@ -211,7 +223,10 @@ fn long_division(a: i256, b: i256, shift: u32) -> Result<i256, ArrowError> {
     let ten = i256::from_i128(10);
     for _ in 0..shift {
         rest = rest.checked_mul(ten).ok_or_else(overflow)?;
-        quotient = quotient.checked_mul(ten).and_then(|q| q.checked_add(rest.wrapping_div(b))).ok_or_else(overflow)?;
+        quotient = quotient
+            .checked_mul(ten)
+            .and_then(|q| q.checked_add(rest.wrapping_div(b)))
+            .ok_or_else(overflow)?;
         rest = rest.wrapping_rem(b);
     }
     if rest >= b.wrapping_sub(rest) {
@@ -299,7 +314,13 @@ pub fn apply(op: Arithmetic, a: i256, b: i256) -> Result<i256, ArrowError> {
 }
 
 /// The variance of `count` values with `freedom` degrees of freedom, or its root.
-pub fn variance(count: i64, freedom: i64, sum: i256, squares: i256, is_root: bool) -> Result<i256, ArrowError> {
+pub fn variance(
+    count: i64,
+    freedom: i64,
+    sum: i256,
+    squares: i256,
+    is_root: bool,
+) -> Result<i256, ArrowError> {
     let spread = subtract(multiply(whole(count)?, squares)?, multiply(sum, sum)?)?;
     let divisor = multiply(whole(count)?, whole(freedom)?)?;
     match is_root {
@@ -326,10 +347,15 @@ mod tests {
 
     fn show(value: i256) -> String {
         let (value, scale) = trimmed(value);
-        let digits = format!("{:0>width$}", value.wrapping_abs().to_string(), width = scale as usize + 1);
+        let digits =
+            format!("{:0>width$}", value.wrapping_abs().to_string(), width = scale as usize + 1);
         let (whole, fraction) = digits.split_at(digits.len() - scale as usize);
         let sign = if value < i256::ZERO { "-" } else { "" };
-        if fraction.is_empty() { format!("{sign}{whole}") } else { format!("{sign}{whole}.{fraction}") }
+        if fraction.is_empty() {
+            format!("{sign}{whole}")
+        } else {
+            format!("{sign}{whole}.{fraction}")
+        }
     }
 
     #[test]
@@ -347,7 +373,11 @@ mod tests {
                     continue;
                 }
                 let wide = |v: i128| i256::from_i128(v).wrapping_mul(pow10(SCALE));
-                assert_eq!(divide_whole(a, b).unwrap(), divide(wide(a), wide(b)).unwrap(), "{a} / {b}");
+                assert_eq!(
+                    divide_whole(a, b).unwrap(),
+                    divide(wide(a), wide(b)).unwrap(),
+                    "{a} / {b}"
+                );
             }
         }
     }
@@ -363,7 +393,11 @@ mod tests {
             ("12345678901234567890", "7", "1763668414462081127"),
             ("1", "4", "0.25"),
             ("0", "7", "0"),
-            ("99999999999999999999999999999999999999", "3", "33333333333333333333333333333333333333"),
+            (
+                "99999999999999999999999999999999999999",
+                "3",
+                "33333333333333333333333333333333333333",
+            ),
             ("0.00000000000000000001", "3", "0.00000000000000000000333333333333333333"),
         ] {
             assert_eq!(show(divide(n(a), n(b)).unwrap()), expected, "{a} / {b}");
@@ -389,7 +423,11 @@ mod tests {
         for (a, b, expected) in [
             ("1.5", "-2.25", "-3.375"),
             ("12345678901234567890.5", "2", "24691357802469135781"),
-            ("0.00000000000000000001", "0.000000000000000001", "0.00000000000000000000000000000000000001"),
+            (
+                "0.00000000000000000001",
+                "0.000000000000000001",
+                "0.00000000000000000000000000000000000001",
+            ),
             (
                 "0.33333333333333333333333333333333333333",
                 "0.33333333333333333333333333333333333333",
@@ -398,7 +436,10 @@ mod tests {
         ] {
             assert_eq!(show(multiply(n(a), n(b)).unwrap()), expected, "{a} * {b}");
         }
-        assert!(multiply(n("1e0".trim_end_matches("e0")), n("99999999999999999999999999999999999999")).is_ok());
+        assert!(
+            multiply(n("1e0".trim_end_matches("e0")), n("99999999999999999999999999999999999999"))
+                .is_ok()
+        );
         assert!(multiply(n("10"), n("99999999999999999999999999999999999999")).is_err());
         assert_eq!(show(power(n("1.1"), n("3")).unwrap()), "1.331");
         assert_eq!(show(power(n("2"), n("-2")).unwrap()), "0.25");

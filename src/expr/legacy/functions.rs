@@ -1,8 +1,8 @@
 //! NUMERIC functions. As in PostgreSQL, roots, exponentials and logarithms have 16 significant digits, or the scale of their arguments.
 
 use super::arithmetic::{
-    SCALE, checked, divide, divide_rounded, first_group, multiply, overflow, pow10, power, rounded, to_double, trimmed, whole_root,
-    wide_quotient,
+    SCALE, checked, divide, divide_rounded, first_group, multiply, overflow, pow10, power, rounded,
+    to_double, trimmed, whole_root, wide_quotient,
 };
 use crate::functions::Overload;
 use crate::functions::kernel::{Int8, LegacyNumeric as Numeric, Text, functions};
@@ -13,7 +13,9 @@ use eddyline_types::{Error, Result, SqlState};
 
 fn numeric_error(error: ArrowError) -> Error {
     match error {
-        ArrowError::ArithmeticOverflow(_) => Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value overflows numeric format"),
+        ArrowError::ArithmeticOverflow(_) => {
+            Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value overflows numeric format")
+        }
         other => crate::errors::from_arrow(other),
     }
 }
@@ -51,7 +53,10 @@ pub(crate) fn ln(value: i256) -> Result<i256, ArrowError> {
     let mut result = i256::from_i128((guess * 1e18) as i128).wrapping_mul(pow10(SCALE - 18));
     for _ in 0..3 {
         let power = exp(result)?;
-        let step = divide(value.wrapping_sub(power).wrapping_mul(i256::from_i128(2)), value.wrapping_add(power))?;
+        let step = divide(
+            value.wrapping_sub(power).wrapping_mul(i256::from_i128(2)),
+            value.wrapping_add(power),
+        )?;
         result = result.wrapping_add(step);
         if step.wrapping_abs() < i256::from_i128(100) {
             break;
@@ -128,7 +133,10 @@ fn raised(base: i256, exponent: i256) -> Result<i256> {
         return Err(Error::user(SqlState("2201F"), "zero raised to a negative power is undefined"));
     }
     if base < i256::ZERO && trimmed(exponent).1 > 0 {
-        return Err(Error::user(SqlState("2201F"), "a negative number raised to a non-integer power yields a complex result"));
+        return Err(Error::user(
+            SqlState("2201F"),
+            "a negative number raised to a non-integer power yields a complex result",
+        ));
     }
     if base == i256::ZERO && exponent > i256::ZERO {
         return Ok(base);
@@ -140,7 +148,10 @@ fn whole_quotient(a: i256, b: i256) -> Result<i256> {
     if b == i256::ZERO {
         return Err(Error::user(SqlState::DIVISION_BY_ZERO, "division by zero"));
     }
-    a.wrapping_div(b).checked_mul(one()).and_then(|v| checked(v).ok()).ok_or_else(|| numeric_error(overflow()))
+    a.wrapping_div(b)
+        .checked_mul(one())
+        .and_then(|v| checked(v).ok())
+        .ok_or_else(|| numeric_error(overflow()))
 }
 
 fn gcd(a: i256, b: i256) -> i256 {
@@ -153,13 +164,20 @@ fn gcd(a: i256, b: i256) -> i256 {
 
 fn factorial(of: i64) -> Result<i256> {
     if of < 0 {
-        return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "factorial of a negative number is undefined"));
+        return Err(Error::user(
+            SqlState::NUMERIC_OUT_OF_RANGE,
+            "factorial of a negative number is undefined",
+        ));
     }
     if of > 33 {
         return Err(numeric_error(overflow()));
     }
-    let value = (2..=i128::from(of)).fold(i256::ONE, |value, n| value.wrapping_mul(i256::from_i128(n)));
-    value.checked_mul(one()).ok_or_else(|| numeric_error(overflow())).and_then(|v| checked(v).map_err(numeric_error))
+    let value =
+        (2..=i128::from(of)).fold(i256::ONE, |value, n| value.wrapping_mul(i256::from_i128(n)));
+    value
+        .checked_mul(one())
+        .ok_or_else(|| numeric_error(overflow()))
+        .and_then(|v| checked(v).map_err(numeric_error))
 }
 
 pub(crate) fn all() -> Vec<Overload> {
@@ -202,7 +220,8 @@ mod tests {
     }
 
     fn show(value: i256) -> String {
-        let array = arrow::array::Decimal256Array::from(vec![value]).with_data_type(eddyline_types::numeric::LEGACY_NUMERIC);
+        let array = arrow::array::Decimal256Array::from(vec![value])
+            .with_data_type(eddyline_types::numeric::LEGACY_NUMERIC);
         eddyline_types::value_text::TextColumn::new(&array).text(0)
     }
 

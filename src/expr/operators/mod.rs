@@ -15,13 +15,15 @@ use crate::pg_types::{self, NUMERIC};
 use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, Datum, PrimitiveArray, Scalar};
 use arrow::compute::kernels::numeric as kernels;
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Decimal256Type, Float32Type, Float64Type, Int32Type, IntervalMonthDayNanoType,
-    Time64MicrosecondType, TimestampMicrosecondType,
+    DataType, Date32Type, Decimal128Type, Decimal256Type, Float32Type, Float64Type, Int32Type,
+    IntervalMonthDayNanoType, Time64MicrosecondType, TimestampMicrosecondType,
 };
 use arrow::error::ArrowError;
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
-use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
 use datafusion::scalar::ScalarValue;
 use eddyline_types::numeric::{LEGACY_NUMERIC, NumberType};
 use eddyline_types::{Error, SqlState};
@@ -43,8 +45,14 @@ pub enum Arithmetic {
 
 impl Arithmetic {
     /// All of them.
-    pub const ALL: [Arithmetic; 6] =
-        [Arithmetic::Add, Arithmetic::Subtract, Arithmetic::Multiply, Arithmetic::Divide, Arithmetic::Modulo, Arithmetic::Power];
+    pub const ALL: [Arithmetic; 6] = [
+        Arithmetic::Add,
+        Arithmetic::Subtract,
+        Arithmetic::Multiply,
+        Arithmetic::Divide,
+        Arithmetic::Modulo,
+        Arithmetic::Power,
+    ];
 
     /// Stored plans of earlier releases call the first function, whose results beyond 38 digits are [`LEGACY_NUMERIC`].
     fn names(self) -> [&'static str; 2] {
@@ -88,7 +96,11 @@ impl Arithmetic {
 
 pub(crate) static FUNCTIONS: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| {
     let function = |op, is_numeric| {
-        Arc::new(ScalarUDF::from(ArithmeticFunction { op, is_numeric, signature: Signature::any(2, Volatility::Immutable) }))
+        Arc::new(ScalarUDF::from(ArithmeticFunction {
+            op,
+            is_numeric,
+            signature: Signature::any(2, Volatility::Immutable),
+        }))
     };
     Arithmetic::ALL.into_iter().flat_map(|op| [function(op, false), function(op, true)]).collect()
 });
@@ -132,18 +144,29 @@ fn external(error: Error) -> DataFusionError {
 
 /// The error for an undefined operator (42883).
 pub fn no_operator(left: &DataType, symbol: &str, right: &DataType) -> Error {
-    let message = format!("operator does not exist: {} {symbol} {}", pg_types::name(left), pg_types::name(right));
+    let message = format!(
+        "operator does not exist: {} {symbol} {}",
+        pg_types::name(left),
+        pg_types::name(right)
+    );
     Error::user(SqlState::UNDEFINED_FUNCTION, message)
         .with_hint("No operator matches the given name and argument types. You might need to add explicit type casts.")
 }
 
 impl ArithmeticFunction {
     fn resolve(&self, types: &[DataType]) -> Result<OperatorTypes> {
-        let [left, right] = types else { return Err(DataFusionError::Internal("an operator needs two operands".into())) };
-        let resolved = resolve(self.op, left, right).ok_or_else(|| external(no_operator(left, self.op.symbol(), right)))?;
+        let [left, right] = types else {
+            return Err(DataFusionError::Internal("an operator needs two operands".into()));
+        };
+        let resolved = resolve(self.op, left, right)
+            .ok_or_else(|| external(no_operator(left, self.op.symbol(), right)))?;
         Ok(match resolved.result {
             _ if self.is_numeric => OperatorTypes { result: NUMERIC, ..resolved },
-            NUMERIC => OperatorTypes { left: LEGACY_NUMERIC, right: LEGACY_NUMERIC, result: LEGACY_NUMERIC },
+            NUMERIC => OperatorTypes {
+                left: LEGACY_NUMERIC,
+                right: LEGACY_NUMERIC,
+                result: LEGACY_NUMERIC,
+            },
             _ => resolved,
         })
     }
@@ -162,7 +185,9 @@ impl ScalarUDFImpl for ArithmeticFunction {
                 (left, right).hash(&mut hasher);
                 Ok(format!("{}({:016x})", self.name(), hasher.finish()))
             }
-            [left, right] => Ok(format!("{} {} {}", left.schema_name(), self.op.symbol(), right.schema_name())),
+            [left, right] => {
+                Ok(format!("{} {} {}", left.schema_name(), self.op.symbol(), right.schema_name()))
+            }
             _ => Ok(self.name().to_string()),
         }
     }
@@ -181,28 +206,49 @@ impl ScalarUDFImpl for ArithmeticFunction {
         let [left, right] = args.args.as_slice() else {
             return Err(DataFusionError::Internal("an operator needs two operands".into()));
         };
-        let constant = matches!((left, right), (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)));
+        let constant =
+            matches!((left, right), (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)));
         let is_whole = |t: &DataType| t.is_integer() || matches!(t, DataType::Decimal128(_, 0));
-        let quotients = if self.op == Arithmetic::Divide && resolved.result == LEGACY_NUMERIC && types.iter().all(is_whole) {
+        let quotients = if self.op == Arithmetic::Divide
+            && resolved.result == LEGACY_NUMERIC
+            && types.iter().all(is_whole)
+        {
             let (left, right) = (Operand::new(left, &WHOLE)?, Operand::new(right, &WHOLE)?);
-            let quotients = zip::<Decimal128Type, Decimal128Type, Decimal256Type>(&left, &right, legacy::arithmetic::divide_whole);
+            let quotients = zip::<Decimal128Type, Decimal128Type, Decimal256Type>(
+                &left,
+                &right,
+                legacy::arithmetic::divide_whole,
+            );
             quotients.map(|q| Arc::new(q.with_data_type(LEGACY_NUMERIC)) as ArrayRef)
         } else {
-            let (left, right) = (Operand::new(left, &resolved.left)?, Operand::new(right, &resolved.right)?);
+            let (left, right) =
+                (Operand::new(left, &resolved.left)?, Operand::new(right, &resolved.right)?);
             apply(self.op, &left, &right, &resolved.result)
         };
         let array = quotients.map_err(|e| match e {
             ArrowError::ArithmeticOverflow(_) if resolved.result.is_numeric() => {
                 let name = pg_types::name(&resolved.result);
                 let name = name.split('(').next().unwrap_or(&name);
-                external(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("{name} out of range")))
+                external(Error::user(
+                    SqlState::NUMERIC_OUT_OF_RANGE,
+                    format!("{name} out of range"),
+                ))
             }
-            ArrowError::ArithmeticOverflow(_) | ArrowError::ComputeError(_) if !resolved.result.is_numeric() => {
-                external(Error::user(SqlState::DATETIME_OVERFLOW, format!("{} out of range", pg_types::name(&resolved.result))))
+            ArrowError::ArithmeticOverflow(_) | ArrowError::ComputeError(_)
+                if !resolved.result.is_numeric() =>
+            {
+                external(Error::user(
+                    SqlState::DATETIME_OVERFLOW,
+                    format!("{} out of range", pg_types::name(&resolved.result)),
+                ))
             }
             other => DataFusionError::from(other),
         })?;
-        if constant { Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?)) } else { Ok(ColumnarValue::Array(array)) }
+        if constant {
+            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?))
+        } else {
+            Ok(ColumnarValue::Array(array))
+        }
     }
 }
 
@@ -218,53 +264,87 @@ impl Operand {
             ColumnarValue::Array(array) => (array.clone(), false),
             ColumnarValue::Scalar(value) => (value.to_array()?, true),
         };
-        let array = if array.data_type() == to { array } else { assign(&array, to).map_err(external)? };
+        let array =
+            if array.data_type() == to { array } else { assign(&array, to).map_err(external)? };
         Ok(Operand { array, is_constant })
     }
 
     fn datum(&self) -> Box<dyn Datum> {
-        if self.is_constant { Box::new(Scalar::new(self.array.clone())) } else { Box::new(self.array.clone()) }
+        if self.is_constant {
+            Box::new(Scalar::new(self.array.clone()))
+        } else {
+            Box::new(self.array.clone())
+        }
     }
 }
 
-fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> Result<ArrayRef, ArrowError> {
+fn apply(
+    op: Arithmetic,
+    left: &Operand,
+    right: &Operand,
+    result: &DataType,
+) -> Result<ArrayRef, ArrowError> {
     use DataType as T;
     match (left.array.data_type(), right.array.data_type()) {
         _ if *result == LEGACY_NUMERIC => {
-            let array = zip::<Decimal256Type, Decimal256Type, Decimal256Type>(left, right, |a, b| legacy::arithmetic::apply(op, a, b))?;
+            let array =
+                zip::<Decimal256Type, Decimal256Type, Decimal256Type>(left, right, |a, b| {
+                    legacy::arithmetic::apply(op, a, b)
+                })?;
             Ok(Arc::new(array.with_data_type(LEGACY_NUMERIC)))
         }
-        _ if result.is_sql_numeric() => numeric::apply(op, left, right, result).map_err(|error| ArrowError::ExternalError(Box::new(error))),
-        (T::Date32, T::Int32) => Ok(Arc::new(zip::<Date32Type, Int32Type, Date32Type>(left, right, |a, b| {
-            if matches!(a, i32::MIN | i32::MAX) {
-                return Ok(a);
-            }
-            let moved = if op == Arithmetic::Add { a.checked_add(b) } else { a.checked_sub(b) };
-            moved.filter(|day| time::DAYS.contains(day)).ok_or_else(|| ArrowError::ArithmeticOverflow("date".into()))
-        })?)),
-        (T::Int32, T::Date32) => apply(op, right, left, result),
-        (T::Date32, T::Date32) => Ok(Arc::new(zip::<Date32Type, Date32Type, Int32Type>(left, right, |a, b| {
-            if !time::DAYS.contains(&a) || !time::DAYS.contains(&b) {
-                return Err(ArrowError::ExternalError(Box::new(Error::user(
-                    SqlState::DATETIME_OVERFLOW,
-                    "cannot subtract infinite dates",
-                ))));
-            }
-            a.checked_sub(b).ok_or_else(|| ArrowError::ArithmeticOverflow("date".into()))
-        })?)),
-        (T::Timestamp(..), T::Interval(_)) => shifted(op, left, right).map_or_else(|| moved_by_calendar(op, left, right), Ok),
-        (T::Timestamp(..), T::Timestamp(..)) => {
-            Ok(Arc::new(zip::<TimestampMicrosecondType, TimestampMicrosecondType, IntervalMonthDayNanoType>(left, right, time::between)?))
+        _ if result.is_sql_numeric() => numeric::apply(op, left, right, result)
+            .map_err(|error| ArrowError::ExternalError(Box::new(error))),
+        (T::Date32, T::Int32) => {
+            Ok(Arc::new(zip::<Date32Type, Int32Type, Date32Type>(left, right, |a, b| {
+                if matches!(a, i32::MIN | i32::MAX) {
+                    return Ok(a);
+                }
+                let moved = if op == Arithmetic::Add { a.checked_add(b) } else { a.checked_sub(b) };
+                moved
+                    .filter(|day| time::DAYS.contains(day))
+                    .ok_or_else(|| ArrowError::ArithmeticOverflow("date".into()))
+            })?))
         }
+        (T::Int32, T::Date32) => apply(op, right, left, result),
+        (T::Date32, T::Date32) => {
+            Ok(Arc::new(zip::<Date32Type, Date32Type, Int32Type>(left, right, |a, b| {
+                if !time::DAYS.contains(&a) || !time::DAYS.contains(&b) {
+                    return Err(ArrowError::ExternalError(Box::new(Error::user(
+                        SqlState::DATETIME_OVERFLOW,
+                        "cannot subtract infinite dates",
+                    ))));
+                }
+                a.checked_sub(b).ok_or_else(|| ArrowError::ArithmeticOverflow("date".into()))
+            })?))
+        }
+        (T::Timestamp(..), T::Interval(_)) => {
+            shifted(op, left, right).map_or_else(|| moved_by_calendar(op, left, right), Ok)
+        }
+        (T::Timestamp(..), T::Timestamp(..)) => Ok(Arc::new(zip::<
+            TimestampMicrosecondType,
+            TimestampMicrosecondType,
+            IntervalMonthDayNanoType,
+        >(left, right, time::between)?)),
         (T::Time64(_), T::Time64(_)) => {
             let between = |a, b| Ok(time::between_times(a, b));
-            Ok(Arc::new(zip::<Time64MicrosecondType, Time64MicrosecondType, IntervalMonthDayNanoType>(left, right, between)?))
+            Ok(Arc::new(zip::<
+                Time64MicrosecondType,
+                Time64MicrosecondType,
+                IntervalMonthDayNanoType,
+            >(left, right, between)?))
         }
         (T::Time64(_), T::Interval(_)) => {
             let moved = |t, i| Ok(time::move_time(t, i, op == Arithmetic::Add));
-            Ok(Arc::new(zip::<Time64MicrosecondType, IntervalMonthDayNanoType, Time64MicrosecondType>(left, right, moved)?))
+            Ok(Arc::new(zip::<
+                Time64MicrosecondType,
+                IntervalMonthDayNanoType,
+                Time64MicrosecondType,
+            >(left, right, moved)?))
         }
-        (T::Interval(_), T::Time64(_) | T::Timestamp(..) | T::Float64) if op == Arithmetic::Add => apply(op, right, left, result),
+        (T::Interval(_), T::Time64(_) | T::Timestamp(..) | T::Float64) if op == Arithmetic::Add => {
+            apply(op, right, left, result)
+        }
         (T::Float64, T::Interval(_)) => apply(op, right, left, result),
         (T::Interval(_), T::Float64) => {
             let scaled = |i, f: f64| match op {
@@ -272,10 +352,14 @@ fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> 
                 Arithmetic::Divide => time::divide(i, f),
                 _ => time::scale(i, f),
             };
-            Ok(Arc::new(zip::<IntervalMonthDayNanoType, Float64Type, IntervalMonthDayNanoType>(left, right, scaled)?))
+            Ok(Arc::new(zip::<IntervalMonthDayNanoType, Float64Type, IntervalMonthDayNanoType>(
+                left, right, scaled,
+            )?))
         }
         (T::Float64, T::Float64) if op == Arithmetic::Power => {
-            Ok(Arc::new(zip::<Float64Type, Float64Type, Float64Type>(left, right, |a, b| Ok(a.powf(b)))?))
+            Ok(Arc::new(zip::<Float64Type, Float64Type, Float64Type>(left, right, |a, b| {
+                Ok(a.powf(b))
+            })?))
         }
         _ => vectorised(op, left, right),
     }
@@ -286,25 +370,44 @@ fn shifted(op: Arithmetic, moments: &Operand, by: &Operand) -> Option<ArrayRef> 
     /// About 2,300 years.
     const SAFE_MICROS: u64 = 1 << 56;
     let moments = moments.array.as_primitive_opt::<TimestampMicrosecondType>()?;
-    let interval = by.array.as_primitive_opt::<IntervalMonthDayNanoType>().filter(|_| by.is_constant)?.iter().next()??;
-    let is_fixed = interval.months == 0 && (interval.days == 0 || moments.timezone().is_none()) && interval.nanoseconds % 1000 == 0;
+    let interval = by
+        .array
+        .as_primitive_opt::<IntervalMonthDayNanoType>()
+        .filter(|_| by.is_constant)?
+        .iter()
+        .next()??;
+    let is_fixed = interval.months == 0
+        && (interval.days == 0 || moments.timezone().is_none())
+        && interval.nanoseconds % 1000 == 0;
     let micros = time::move_moment(0, interval, op == Arithmetic::Add).ok().filter(|_| is_fixed)?;
-    let largest = moments.values().iter().fold(micros.unsigned_abs(), |bits, moment| bits | moment.unsigned_abs());
-    let moved =
-        || moments.unary::<_, TimestampMicrosecondType>(|moment| moment.wrapping_add(micros)).with_data_type(moments.data_type().clone());
+    let largest = moments
+        .values()
+        .iter()
+        .fold(micros.unsigned_abs(), |bits, moment| bits | moment.unsigned_abs());
+    let moved = || {
+        moments
+            .unary::<_, TimestampMicrosecondType>(|moment| moment.wrapping_add(micros))
+            .with_data_type(moments.data_type().clone())
+    };
     (largest < SAFE_MICROS).then(|| Arc::new(moved()) as ArrayRef)
 }
 
 /// Timestamps moved by any interval. Arrow's kernel has no infinities, and its calendar begins and ends before PostgreSQL's.
-fn moved_by_calendar(op: Arithmetic, moments: &Operand, by: &Operand) -> Result<ArrayRef, ArrowError> {
+fn moved_by_calendar(
+    op: Arithmetic,
+    moments: &Operand,
+    by: &Operand,
+) -> Result<ArrayRef, ArrowError> {
     let first = i64::from(*time::DAYS.start()) * 86_400_000_000;
     let moved = |moment, by| match time::move_moment(moment, by, op == Arithmetic::Add)? {
-        moved if moved < first && moment != i64::MIN => {
-            Err(ArrowError::ExternalError(Box::new(Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range"))))
-        }
+        moved if moved < first && moment != i64::MIN => Err(ArrowError::ExternalError(Box::new(
+            Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range"),
+        ))),
         moved => Ok(moved),
     };
-    let moved = zip::<TimestampMicrosecondType, IntervalMonthDayNanoType, TimestampMicrosecondType>(moments, by, moved)?;
+    let moved = zip::<TimestampMicrosecondType, IntervalMonthDayNanoType, TimestampMicrosecondType>(
+        moments, by, moved,
+    )?;
     Ok(Arc::new(moved.with_data_type(moments.array.data_type().clone())))
 }
 
@@ -324,14 +427,21 @@ fn vectorised(op: Arithmetic, left: &Operand, right: &Operand) -> Result<ArrayRe
     refuse_float_overflow::<Float32Type>(left, right, &array)?;
     refuse_float_overflow::<Float64Type>(left, right, &array)?;
     Ok(match array.data_type() {
-        DataType::Float64 => mapped::<Float64Type>(array, eddyline_types::value_parse::canonical_float),
-        DataType::Float32 => mapped::<Float32Type>(array, eddyline_types::value_parse::canonical_real),
+        DataType::Float64 => {
+            mapped::<Float64Type>(array, eddyline_types::value_parse::canonical_float)
+        }
+        DataType::Float32 => {
+            mapped::<Float32Type>(array, eddyline_types::value_parse::canonical_real)
+        }
         _ => array,
     })
 }
 
 /// In place, unless the values are shared.
-fn mapped<T: ArrowPrimitiveType>(array: ArrayRef, change: impl Fn(T::Native) -> T::Native + Copy) -> ArrayRef {
+fn mapped<T: ArrowPrimitiveType>(
+    array: ArrayRef,
+    change: impl Fn(T::Native) -> T::Native + Copy,
+) -> ArrayRef {
     let values = array.as_primitive::<T>().clone();
     drop(array);
     Arc::new(values.unary_mut(change).unwrap_or_else(|shared| shared.unary(change)))
@@ -354,18 +464,29 @@ fn zip<L: ArrowPrimitiveType, R: ArrowPrimitiveType, O: ArrowPrimitiveType>(
 }
 
 /// Finite operands must not give an infinite result.
-fn refuse_float_overflow<T>(left: &Operand, right: &Operand, result: &ArrayRef) -> Result<(), ArrowError>
+fn refuse_float_overflow<T>(
+    left: &Operand,
+    right: &Operand,
+    result: &ArrayRef,
+) -> Result<(), ArrowError>
 where
     T: arrow::datatypes::ArrowPrimitiveType<Native: Into<f64>>,
 {
     let is_infinite = |value: T::Native| value.into().is_infinite();
     // Without an early exit, the scan is vectorized.
-    let suspect = result.as_primitive_opt::<T>().filter(|all| all.values().iter().fold(false, |any, value| any | is_infinite(*value)));
-    let was_finite =
-        |side: &Operand, row: usize| !is_infinite(side.array.as_primitive::<T>().value(if side.is_constant { 0 } else { row }));
+    let suspect = result
+        .as_primitive_opt::<T>()
+        .filter(|all| all.values().iter().fold(false, |any, value| any | is_infinite(*value)));
+    let was_finite = |side: &Operand, row: usize| {
+        !is_infinite(side.array.as_primitive::<T>().value(if side.is_constant { 0 } else { row }))
+    };
     let mut rows = suspect.into_iter().flatten().enumerate();
-    if rows.any(|(row, value)| value.is_some_and(is_infinite) && was_finite(left, row) && was_finite(right, row)) {
-        return Err(ArrowError::ArithmeticOverflow("The result overflows a floating-point number.".into()));
+    if rows.any(|(row, value)| {
+        value.is_some_and(is_infinite) && was_finite(left, row) && was_finite(right, row)
+    }) {
+        return Err(ArrowError::ArithmeticOverflow(
+            "The result overflows a floating-point number.".into(),
+        ));
     }
     Ok(())
 }
@@ -387,7 +508,9 @@ fn refuse_float_zero(left: &Operand, right: &Operand) -> Result<(), ArrowError> 
         DataType::Float64 => dividends.as_primitive::<Float64Type>().value(i).is_nan(),
         _ => false,
     };
-    let divides = |i: usize, j: usize| dividends.is_valid(i) && divisors.is_valid(j) && is_zero(j) && !is_nan(i);
+    let divides = |i: usize, j: usize| {
+        dividends.is_valid(i) && divisors.is_valid(j) && is_zero(j) && !is_nan(i)
+    };
     let zero = match (left.is_constant, right.is_constant) {
         (_, true) if divisors.is_null(0) || !is_zero(0) => false,
         (true, true) => divides(0, 0),

@@ -49,7 +49,9 @@ pub fn move_moment(time: i64, by: IntervalMonthDayNano, forward: bool) -> Result
             .ok_or_else(out_of_range)?;
     }
     let days = days + sign * i64::from(by.days);
-    days.checked_mul(DAY_MICROS).and_then(|d| d.checked_add(rest)?.checked_add(sign * (by.nanoseconds / 1000))).ok_or_else(out_of_range)
+    days.checked_mul(DAY_MICROS)
+        .and_then(|d| d.checked_add(rest)?.checked_add(sign * (by.nanoseconds / 1000)))
+        .ok_or_else(out_of_range)
 }
 
 /// Shifts a time of day, wrapping at midnight. Months and days are ignored.
@@ -69,16 +71,29 @@ pub fn scale(value: IntervalMonthDayNano, factor: f64) -> Result<IntervalMonthDa
 }
 
 /// Divides an interval. The divisor's inverse would be rounded, which shows in the microseconds.
-pub fn divide(value: IntervalMonthDayNano, divisor: f64) -> Result<IntervalMonthDayNano, ArrowError> {
+pub fn divide(
+    value: IntervalMonthDayNano,
+    divisor: f64,
+) -> Result<IntervalMonthDayNano, ArrowError> {
     scaled(value, |field| field / divisor)
 }
 
-fn scaled(value: IntervalMonthDayNano, apply: impl Fn(f64) -> f64) -> Result<IntervalMonthDayNano, ArrowError> {
+fn scaled(
+    value: IntervalMonthDayNano,
+    apply: impl Fn(f64) -> f64,
+) -> Result<IntervalMonthDayNano, ArrowError> {
     let (months, days) = (apply(f64::from(value.months)), apply(f64::from(value.days)));
-    let whole = |v: f64| if (-2_147_483_648.0..2_147_483_648.0).contains(&v) { Ok(v as i32) } else { Err(out_of_range()) };
+    let whole = |v: f64| {
+        if (-2_147_483_648.0..2_147_483_648.0).contains(&v) {
+            Ok(v as i32)
+        } else {
+            Err(out_of_range())
+        }
+    };
     let month_days = rounded((months - months.trunc()) * DAYS_PER_MONTH);
     let mut day = whole(days)?.checked_add(month_days.trunc() as i32).ok_or_else(out_of_range)?;
-    let mut seconds = rounded((days - days.trunc() + month_days - month_days.trunc()) * DAY_SECONDS);
+    let mut seconds =
+        rounded((days - days.trunc() + month_days - month_days.trunc()) * DAY_SECONDS);
     if seconds.abs() >= DAY_SECONDS {
         day = day.checked_add((seconds / DAY_SECONDS) as i32).ok_or_else(out_of_range)?;
         seconds %= DAY_SECONDS;
@@ -92,7 +107,8 @@ fn scaled(value: IntervalMonthDayNano, apply: impl Fn(f64) -> f64) -> Result<Int
 
 /// Nanoseconds of an interval with days of 24 hours and months of 30 days: what Postgres compares.
 pub fn span(value: IntervalMonthDayNano) -> i128 {
-    (i128::from(value.months) * 30 + i128::from(value.days)) * 86_400_000_000_000 + i128::from(value.nanoseconds)
+    (i128::from(value.months) * 30 + i128::from(value.days)) * 86_400_000_000_000
+        + i128::from(value.nanoseconds)
 }
 
 /// Normalizes an interval to under 30 days and under 24 hours, with one sign for all fields.
@@ -110,9 +126,15 @@ mod tests {
     #[test]
     fn intervals_are_multiplied_as_in_postgres() {
         let hour = 3_600_000_000_000;
-        assert_eq!(scale(IntervalMonthDayNano::new(1, 3, 4 * hour), 1.5).unwrap(), IntervalMonthDayNano::new(1, 19, 18 * hour));
+        assert_eq!(
+            scale(IntervalMonthDayNano::new(1, 3, 4 * hour), 1.5).unwrap(),
+            IntervalMonthDayNano::new(1, 19, 18 * hour)
+        );
         let seventh = scale(IntervalMonthDayNano::new(12, 1, 0), 1.0 / 7.0).unwrap();
-        assert_eq!((seventh.months, seventh.days, seventh.nanoseconds / 1_000_000_000), (1, 21, 49_371));
+        assert_eq!(
+            (seventh.months, seventh.days, seventh.nanoseconds / 1_000_000_000),
+            (1, 21, 49_371)
+        );
         assert!(scale(IntervalMonthDayNano::new(i32::MAX, 0, 0), 2.0).is_err());
         assert!(scale(IntervalMonthDayNano::new(1, 1, 1), f64::NAN).is_err());
     }
@@ -123,7 +145,10 @@ mod tests {
         for (value, expected) in [
             (IntervalMonthDayNano::new(0, 0, 24 * hour), IntervalMonthDayNano::new(0, 1, 0)),
             (IntervalMonthDayNano::new(1, -1, 0), IntervalMonthDayNano::new(0, 29, 0)),
-            (IntervalMonthDayNano::new(0, -40, -25 * hour), IntervalMonthDayNano::new(-1, -11, -hour)),
+            (
+                IntervalMonthDayNano::new(0, -40, -25 * hour),
+                IntervalMonthDayNano::new(-1, -11, -hour),
+            ),
         ] {
             assert_eq!(justify(value).unwrap(), expected);
             assert_eq!(span(value), span(expected));
@@ -132,8 +157,21 @@ mod tests {
 
     #[test]
     fn differences_have_days() {
-        assert_eq!(between(DAY_MICROS * 60 - 1, 0).unwrap(), IntervalMonthDayNano::new(0, 59, (DAY_MICROS - 1) * 1000));
-        assert_eq!(move_time(23 * 3_600_000_000, IntervalMonthDayNano::new(5, 5, 2 * 3_600_000_000_000), true), 3_600_000_000);
-        assert!(span(IntervalMonthDayNano::new(0, 1, 0)) < span(IntervalMonthDayNano::new(0, 0, 93_600_000_000_000)));
+        assert_eq!(
+            between(DAY_MICROS * 60 - 1, 0).unwrap(),
+            IntervalMonthDayNano::new(0, 59, (DAY_MICROS - 1) * 1000)
+        );
+        assert_eq!(
+            move_time(
+                23 * 3_600_000_000,
+                IntervalMonthDayNano::new(5, 5, 2 * 3_600_000_000_000),
+                true
+            ),
+            3_600_000_000
+        );
+        assert!(
+            span(IntervalMonthDayNano::new(0, 1, 0))
+                < span(IntervalMonthDayNano::new(0, 0, 93_600_000_000_000))
+        );
     }
 }

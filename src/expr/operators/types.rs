@@ -33,9 +33,10 @@ fn digits(of: &DataType) -> Option<(i16, i16)> {
         DataType::Int32 | DataType::UInt32 => (10, 0),
         DataType::Int64 => (19, 0),
         DataType::UInt64 => (20, 0),
-        DataType::Decimal32(p, s) | DataType::Decimal64(p, s) | DataType::Decimal128(p, s) | DataType::Decimal256(p, s) => {
-            (i16::from(*p) - i16::from(*s), i16::from(*s))
-        }
+        DataType::Decimal32(p, s)
+        | DataType::Decimal64(p, s)
+        | DataType::Decimal128(p, s)
+        | DataType::Decimal256(p, s) => (i16::from(*p) - i16::from(*s), i16::from(*s)),
         _ => return None,
     })
 }
@@ -50,17 +51,25 @@ fn decimal(before: i16, after: i16) -> DataType {
 
 /// An integer type as a decimal that holds all its values.
 fn as_decimal(of: &DataType) -> DataType {
-    digits(of).filter(|_| of.is_integer()).map_or_else(|| of.clone(), |(before, after)| decimal(before, after))
+    digits(of)
+        .filter(|_| of.is_integer())
+        .map_or_else(|| of.clone(), |(before, after)| decimal(before, after))
 }
 
 /// The type in which values compare. Unlike [`common_type`], it may give a number another scale.
 pub fn comparison_type(left: &DataType, right: &DataType) -> Option<DataType> {
     let common = common_type(left, right)?;
-    Some(match digits(left).zip(digits(right)).map(|(l, r)| (l.0.max(r.0), l.1.max(r.1))).filter(|_| common == NUMERIC) {
-        Some((38, 38)) if [left, right].contains(&&LEGACY_NUMERIC) => LEGACY_NUMERIC,
-        Some((before, after)) => decimal(before, after),
-        None => common,
-    })
+    Some(
+        match digits(left)
+            .zip(digits(right))
+            .map(|(l, r)| (l.0.max(r.0), l.1.max(r.1)))
+            .filter(|_| common == NUMERIC)
+        {
+            Some((38, 38)) if [left, right].contains(&&LEGACY_NUMERIC) => LEGACY_NUMERIC,
+            Some((before, after)) => decimal(before, after),
+            None => common,
+        },
+    )
 }
 
 /// The type that holds the values of both with their scales, as UNION, CASE and their like choose it. `None`: Postgres has none.
@@ -98,10 +107,13 @@ pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
             T::List(std::sync::Arc::new(arrow::datatypes::Field::new_list_field(element, true)))
         }
         (T::Struct(l), T::Struct(r)) if l.len() == r.len() => {
-            let fields = l.iter().zip(r).map(|(l, r)| Some(l.as_ref().clone().with_data_type(common_type(l.data_type(), r.data_type())?)));
+            let fields = l.iter().zip(r).map(|(l, r)| {
+                Some(l.as_ref().clone().with_data_type(common_type(l.data_type(), r.data_type())?))
+            });
             T::Struct(fields.collect::<Option<_>>()?)
         }
-        (T::Duration(_) | T::Time64(_), T::Interval(_)) | (T::Interval(_), T::Duration(_) | T::Time64(_)) => INTERVAL,
+        (T::Duration(_) | T::Time64(_), T::Interval(_))
+        | (T::Interval(_), T::Duration(_) | T::Time64(_)) => INTERVAL,
         _ => return None,
     })
 }
@@ -109,7 +121,11 @@ pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
 /// The narrowest type that holds a number with its scale.
 pub fn literal_type(value: &Numeric) -> DataType {
     let scale = value.scale().min(100) as i16;
-    if value.is_finite() { decimal(value.exponent().clamp((scale == 0).into(), 100) as i16, scale) } else { NUMERIC }
+    if value.is_finite() {
+        decimal(value.exponent().clamp((scale == 0).into(), 100) as i16, scale)
+    } else {
+        NUMERIC
+    }
 }
 
 /// Resolves an operator for two operand types; `None` if it does not exist.
@@ -119,7 +135,9 @@ pub fn resolve(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Oper
         (T::Null, T::Null) => return OperatorTypes::new(T::Int32, T::Int32, T::Int32),
         // An interval is multiplied and divided by numbers only.
         (T::Null, T::Interval(_)) if op == Arithmetic::Multiply => (&T::Float64, right),
-        (T::Interval(_), T::Null) if matches!(op, Arithmetic::Multiply | Arithmetic::Divide) => (left, &T::Float64),
+        (T::Interval(_), T::Null) if matches!(op, Arithmetic::Multiply | Arithmetic::Divide) => {
+            (left, &T::Float64)
+        }
         (T::Null, other) => (other, other),
         (other, T::Null) => (other, other),
         both => both,
@@ -129,9 +147,11 @@ pub fn resolve(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Oper
     }
     times(op, left, right).or_else(|| match op {
         // Commutative: try the operands swapped.
-        Arithmetic::Add | Arithmetic::Multiply => {
-            times(op, right, left).map(|r| OperatorTypes { left: r.right, right: r.left, result: r.result })
-        }
+        Arithmetic::Add | Arithmetic::Multiply => times(op, right, left).map(|r| OperatorTypes {
+            left: r.right,
+            right: r.left,
+            result: r.result,
+        }),
         _ => None,
     })
 }
@@ -149,7 +169,9 @@ fn numbers(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Operator
         return OperatorTypes::new(common.clone(), common.clone(), common);
     }
     let (l, r) = (as_decimal(left), as_decimal(right));
-    let Some(((lb, la), (rb, ra))) = digits(&l).zip(digits(&r)) else { return OperatorTypes::new(l, r, NUMERIC) };
+    let Some(((lb, la), (rb, ra))) = digits(&l).zip(digits(&r)) else {
+        return OperatorTypes::new(l, r, NUMERIC);
+    };
     let result = match op {
         Arithmetic::Add | Arithmetic::Subtract => decimal(lb.max(rb) + 1, la.max(ra)),
         Arithmetic::Multiply => decimal(lb + rb, la + ra),
@@ -167,26 +189,46 @@ fn times(op: Arithmetic, left: &DataType, right: &DataType) -> Option<OperatorTy
         (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Int8 | T::Int16 | T::Int32) => {
             OperatorTypes::new(T::Date32, T::Int32, T::Date32)
         }
-        (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Interval(_)) => OperatorTypes::new(TIMESTAMP, INTERVAL, TIMESTAMP),
+        (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Interval(_)) => {
+            OperatorTypes::new(TIMESTAMP, INTERVAL, TIMESTAMP)
+        }
         (Arithmetic::Add | Arithmetic::Subtract, T::Timestamp(..), T::Interval(_)) => {
             OperatorTypes::new(left.clone(), INTERVAL, left.clone())
         }
-        (Arithmetic::Add | Arithmetic::Subtract, T::Time64(_), T::Interval(_)) => OperatorTypes::new(TIME, INTERVAL, TIME),
-        (Arithmetic::Add | Arithmetic::Subtract, T::Interval(_), T::Interval(_)) => OperatorTypes::new(INTERVAL, INTERVAL, INTERVAL),
-        (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Time64(_)) => OperatorTypes::new(TIMESTAMP, INTERVAL, TIMESTAMP),
+        (Arithmetic::Add | Arithmetic::Subtract, T::Time64(_), T::Interval(_)) => {
+            OperatorTypes::new(TIME, INTERVAL, TIME)
+        }
+        (Arithmetic::Add | Arithmetic::Subtract, T::Interval(_), T::Interval(_)) => {
+            OperatorTypes::new(INTERVAL, INTERVAL, INTERVAL)
+        }
+        (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Time64(_)) => {
+            OperatorTypes::new(TIMESTAMP, INTERVAL, TIMESTAMP)
+        }
         (Arithmetic::Add | Arithmetic::Subtract, T::Timestamp(..), T::Time64(_)) => {
             OperatorTypes::new(left.clone(), INTERVAL, left.clone())
         }
-        (Arithmetic::Add | Arithmetic::Subtract, T::Interval(_), T::Time64(_)) if op == Arithmetic::Subtract => {
+        (Arithmetic::Add | Arithmetic::Subtract, T::Interval(_), T::Time64(_))
+            if op == Arithmetic::Subtract =>
+        {
             OperatorTypes::new(INTERVAL, INTERVAL, INTERVAL)
         }
-        (Arithmetic::Subtract, T::Date32, T::Date32) => OperatorTypes::new(T::Date32, T::Date32, T::Int32),
+        (Arithmetic::Subtract, T::Date32, T::Date32) => {
+            OperatorTypes::new(T::Date32, T::Date32, T::Int32)
+        }
         (Arithmetic::Subtract, T::Date32 | T::Timestamp(..), T::Date32 | T::Timestamp(..)) => {
-            let common = if zoned(left) || zoned(right) { crate::pg_types::timestamptz() } else { TIMESTAMP };
+            let common = if zoned(left) || zoned(right) {
+                crate::pg_types::timestamptz()
+            } else {
+                TIMESTAMP
+            };
             OperatorTypes::new(common.clone(), common, INTERVAL)
         }
-        (Arithmetic::Subtract, T::Time64(_), T::Time64(_)) => OperatorTypes::new(TIME, TIME, INTERVAL),
-        (Arithmetic::Multiply | Arithmetic::Divide, T::Interval(_) | T::Time64(_), r) if r.is_number() => {
+        (Arithmetic::Subtract, T::Time64(_), T::Time64(_)) => {
+            OperatorTypes::new(TIME, TIME, INTERVAL)
+        }
+        (Arithmetic::Multiply | Arithmetic::Divide, T::Interval(_) | T::Time64(_), r)
+            if r.is_number() =>
+        {
             OperatorTypes::new(INTERVAL, T::Float64, INTERVAL)
         }
         _ => None,
@@ -201,7 +243,8 @@ mod tests {
     fn results_have_the_types_of_postgres() {
         let of = |op, l: &str, r: &str| {
             let parse = |name| eddyline_types::sql_types::parse_name(name).unwrap();
-            resolve(op, &parse(l), &parse(r)).map_or("-".to_owned(), |t| crate::pg_types::name(&t.result))
+            resolve(op, &parse(l), &parse(r))
+                .map_or("-".to_owned(), |t| crate::pg_types::name(&t.result))
         };
         use Arithmetic::*;
         for (op, l, r, expected) in [

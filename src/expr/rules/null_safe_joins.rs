@@ -11,12 +11,27 @@ use std::sync::Arc;
 pub(super) fn fenced(plan: LogicalPlan) -> Result<LogicalPlan> {
     let fence = |node: LogicalPlan| {
         let schema = node.schema().clone();
-        Ok(Transformed::yes(LogicalPlan::Projection(Projection::new_from_schema(Arc::new(node), schema))))
+        Ok(Transformed::yes(LogicalPlan::Projection(Projection::new_from_schema(
+            Arc::new(node),
+            schema,
+        ))))
     };
     let fenced = plan.map_all_up(|node| match &node {
-        LogicalPlan::Join(join) if join.join_type == JoinType::Inner && join.null_equality == NullEquality::NullEqualsNull => fence(
-            node.map_children(|input| if matches!(input, LogicalPlan::Join(_)) { fence(input) } else { Ok(Transformed::no(input)) })?.data,
-        ),
+        LogicalPlan::Join(join)
+            if join.join_type == JoinType::Inner
+                && join.null_equality == NullEquality::NullEqualsNull =>
+        {
+            fence(
+                node.map_children(|input| {
+                    if matches!(input, LogicalPlan::Join(_)) {
+                        fence(input)
+                    } else {
+                        Ok(Transformed::no(input))
+                    }
+                })?
+                .data,
+            )
+        }
         _ => Ok(Transformed::no(node)),
     });
     Ok(fenced?.data)
@@ -25,7 +40,12 @@ pub(super) fn fenced(plan: LogicalPlan) -> Result<LogicalPlan> {
 /// Makes the keys of a null-safe join after the first `known` ones reject NULL.
 pub(super) fn with_strict_keys(mut plan: LogicalPlan, known: usize) -> LogicalPlan {
     if let LogicalPlan::Join(join) = &mut plan {
-        join.filter = conjunction(join.filter.take().into_iter().chain(join.on[known..].iter().map(|(_, key)| key.clone().is_not_null())));
+        join.filter = conjunction(
+            join.filter
+                .take()
+                .into_iter()
+                .chain(join.on[known..].iter().map(|(_, key)| key.clone().is_not_null())),
+        );
     }
     plan
 }

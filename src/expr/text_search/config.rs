@@ -44,10 +44,18 @@ pub struct TextSearchConfig {
 
 /// English is first.
 static CONFIGS: LazyLock<Vec<TextSearchConfig>> = LazyLock::new(|| {
-    let stemmers = LANGUAGES.into_iter().map(|(name, algorithm)| (name, Some(Stemmer::create(algorithm)))).chain([("simple", None)]);
+    let stemmers = LANGUAGES
+        .into_iter()
+        .map(|(name, algorithm)| (name, Some(Stemmer::create(algorithm))))
+        .chain([("simple", None)]);
     let config = |(name, stemmer): (&'static str, _)| {
-        let stop_words = include_str!("stop_words.tsv").lines().find_map(|line| line.strip_prefix(name));
-        TextSearchConfig { name, stemmer, stop_words: stop_words.unwrap_or_default().split_whitespace().collect() }
+        let stop_words =
+            include_str!("stop_words.tsv").lines().find_map(|line| line.strip_prefix(name));
+        TextSearchConfig {
+            name,
+            stemmer,
+            stop_words: stop_words.unwrap_or_default().split_whitespace().collect(),
+        }
     };
     stemmers.map(config).collect()
 });
@@ -62,7 +70,8 @@ fn lower_case(text: &str) -> Cow<'_, str> {
 
 /// Whether a token takes up a position, even if it is a stop word.
 pub(super) fn is_indexed(token: &TextToken<'_>) -> bool {
-    !matches!(token.kind, TokenKind::Blank | TokenKind::Tag | TokenKind::Markup) && token.text.len() <= MAX_LEXEME_BYTES
+    !matches!(token.kind, TokenKind::Blank | TokenKind::Tag | TokenKind::Markup)
+        && token.text.len() <= MAX_LEXEME_BYTES
 }
 
 impl TextSearchConfig {
@@ -73,18 +82,25 @@ impl TextSearchConfig {
         CONFIGS.iter().find(|config| config.name == plain).ok_or_else(|| {
             let mut names = Vec::from_iter(CONFIGS.iter().map(|config| config.name));
             names.sort_unstable();
-            Error::user(SqlState::UNDEFINED_OBJECT, format!("text search configuration \"{name}\" does not exist"))
-                .with_hint(format!("The configurations are {}.", names.join(", ")))
+            Error::user(
+                SqlState::UNDEFINED_OBJECT,
+                format!("text search configuration \"{name}\" does not exist"),
+            )
+            .with_hint(format!("The configurations are {}.", names.join(", ")))
         })
     }
 
     /// `None` for a stop word.
     pub(super) fn lexeme<'a>(&self, token: &TextToken<'a>) -> Option<Cow<'a, str>> {
         let word = lower_case(token.text);
-        let is_word =
-            token.kind == TokenKind::Word || token.kind == TokenKind::Compound && !word.contains(|next: char| next.is_ascii_digit());
-        let language = if self.name == "russian" && token.text.is_ascii() { &CONFIGS[0] } else { self };
-        let Some(stemmer) = language.stemmer.as_ref().filter(|_| is_word && token.text.len() <= MAX_STEMMED_BYTES) else {
+        let is_word = token.kind == TokenKind::Word
+            || token.kind == TokenKind::Compound
+                && !word.contains(|next: char| next.is_ascii_digit());
+        let language =
+            if self.name == "russian" && token.text.is_ascii() { &CONFIGS[0] } else { self };
+        let Some(stemmer) =
+            language.stemmer.as_ref().filter(|_| is_word && token.text.len() <= MAX_STEMMED_BYTES)
+        else {
             // Some letters are longer in lower case.
             return Some(word).filter(|word| word.len() <= MAX_LEXEME_BYTES);
         };
@@ -92,7 +108,11 @@ impl TextSearchConfig {
             return None;
         }
         // The crate's Russian stemmer predates this rule of Snowball's.
-        let word = if language.name == "russian" && word.contains('ё') { word.replace('ё', "е").into() } else { word };
+        let word = if language.name == "russian" && word.contains('ё') {
+            word.replace('ё', "е").into()
+        } else {
+            word
+        };
         let stem = if let Cow::Owned(stem) = stemmer.stem(&word) { Some(stem) } else { None };
         Some(stem.filter(|stem| !stem.is_empty()).map_or(word, Cow::Owned))
     }

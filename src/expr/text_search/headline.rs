@@ -30,7 +30,8 @@ fn invalid(message: impl Into<String>) -> Error {
 fn take_word(text: &mut &str, ends: char) -> Option<String> {
     let Some(quote) = text.chars().next().filter(|first| matches!(first, '"' | '\'')) else {
         let word;
-        (word, *text) = text.split_at(text.find(|next| next == ends || is_space(next)).unwrap_or(text.len()));
+        (word, *text) =
+            text.split_at(text.find(|next| next == ends || is_space(next)).unwrap_or(text.len()));
         return Some(word.to_owned()).filter(|word| !word.is_empty());
     };
     let mut parts = Vec::new();
@@ -52,24 +53,40 @@ fn take_option(text: &mut &str) -> Option<(String, String)> {
 impl HeadlineOptions {
     /// Parses a list such as `MaxWords=10, StartSel="<em>"`.
     pub fn parse(text: &str) -> Result<Self> {
-        let mut counts = [("minwords", 15), ("maxwords", 35), ("shortword", 3), ("maxfragments", 0)];
-        let mut marks =
-            [("startsel", "<b>"), ("stopsel", "</b>"), ("fragmentdelimiter", " ... ")].map(|(name, mark)| (name, mark.to_owned()));
+        let mut counts =
+            [("minwords", 15), ("maxwords", 35), ("shortword", 3), ("maxfragments", 0)];
+        let mut marks = [("startsel", "<b>"), ("stopsel", "</b>"), ("fragmentdelimiter", " ... ")]
+            .map(|(name, mark)| (name, mark.to_owned()));
         let (mut highlights_all, mut rest) = (false, text);
         loop {
             rest = rest.trim_start_matches(|next| next == ',' || is_space(next));
             if rest.is_empty() {
                 break;
             }
-            let (name, value) = take_option(&mut rest)
-                .ok_or_else(|| Error::user(SqlState::SYNTAX_ERROR, format!("invalid parameter list format: \"{text}\"")))?;
-            if let Some((_, count)) = counts.iter_mut().find(|(known, _)| known.eq_ignore_ascii_case(&name)) {
-                let not_a_number = |_| Error::user(SqlState::INVALID_TEXT, format!("invalid input syntax for type integer: \"{value}\""));
+            let (name, value) = take_option(&mut rest).ok_or_else(|| {
+                Error::user(
+                    SqlState::SYNTAX_ERROR,
+                    format!("invalid parameter list format: \"{text}\""),
+                )
+            })?;
+            if let Some((_, count)) =
+                counts.iter_mut().find(|(known, _)| known.eq_ignore_ascii_case(&name))
+            {
+                let not_a_number = |_| {
+                    Error::user(
+                        SqlState::INVALID_TEXT,
+                        format!("invalid input syntax for type integer: \"{value}\""),
+                    )
+                };
                 *count = value.trim().parse::<i32>().map_err(not_a_number)?;
-            } else if let Some((_, mark)) = marks.iter_mut().find(|(known, _)| known.eq_ignore_ascii_case(&name)) {
+            } else if let Some((_, mark)) =
+                marks.iter_mut().find(|(known, _)| known.eq_ignore_ascii_case(&name))
+            {
                 *mark = value;
             } else if name.eq_ignore_ascii_case("highlightall") {
-                highlights_all = ["1", "on", "true", "t", "y", "yes"].iter().any(|yes| yes.eq_ignore_ascii_case(&value));
+                highlights_all = ["1", "on", "true", "t", "y", "yes"]
+                    .iter()
+                    .any(|yes| yes.eq_ignore_ascii_case(&value));
             } else {
                 return Err(invalid(format!("unrecognized headline parameter: \"{name}\"")));
             }
@@ -84,9 +101,19 @@ impl HeadlineOptions {
         if let Some((_, rule)) = rules.iter().find(|(holds, _)| !holds && !highlights_all) {
             return Err(invalid(*rule));
         }
-        let [min_words, max_words, short_word, max_fragments] = counts.map(|count| count.max(0) as usize);
+        let [min_words, max_words, short_word, max_fragments] =
+            counts.map(|count| count.max(0) as usize);
         let [start_mark, stop_mark, delimiter] = marks.map(|(_, mark)| mark);
-        Ok(HeadlineOptions { min_words, max_words, short_word, max_fragments, highlights_all, start_mark, stop_mark, delimiter })
+        Ok(HeadlineOptions {
+            min_words,
+            max_words,
+            short_word,
+            max_fragments,
+            highlights_all,
+            start_mark,
+            stop_mark,
+            delimiter,
+        })
     }
 }
 
@@ -139,7 +166,11 @@ impl ExcerptChooser<'_> {
     }
 
     /// The tokens of a sequence up to the one that completes so many words.
-    fn take_words(&self, tokens: impl Iterator<Item = usize>, mut count: usize) -> impl Iterator<Item = usize> {
+    fn take_words(
+        &self,
+        tokens: impl Iterator<Item = usize>,
+        mut count: usize,
+    ) -> impl Iterator<Item = usize> {
         tokens.take_while(move |at| {
             let has_room = count > 0;
             count = count.saturating_sub(self.tokens[*at].is_word().into());
@@ -149,11 +180,20 @@ impl ExcerptChooser<'_> {
 
     /// For each word of the query in the text, the shortest stretch from there on that matches.
     fn covers(&self, matcher: &QueryMatcher) -> Vec<Range<usize>> {
-        let reach = (self.options.max_words * 10).max(100).saturating_mul(self.options.max_fragments.max(1));
-        let found = Vec::from_iter(self.tokens.iter().enumerate().filter_map(|(at, token)| Some((at, token.occurrence?))));
+        let reach = (self.options.max_words * 10)
+            .max(100)
+            .saturating_mul(self.options.max_fragments.max(1));
+        let found = Vec::from_iter(
+            self.tokens.iter().enumerate().filter_map(|(at, token)| Some((at, token.occurrence?))),
+        );
         let cover = |first: usize| {
-            let mut ends = (first..found.len()).take_while(|last| found[*last].0 - found[first].0 < reach);
-            let last = ends.find(|last| matcher.matches_occurrences(found[first..=*last].iter().map(|(_, occurrence)| *occurrence)))?;
+            let mut ends =
+                (first..found.len()).take_while(|last| found[*last].0 - found[first].0 < reach);
+            let last = ends.find(|last| {
+                matcher.matches_occurrences(
+                    found[first..=*last].iter().map(|(_, occurrence)| *occurrence),
+                )
+            })?;
             Some(found[first].0..found[last].0 + 1)
         };
         (0..found.len()).filter_map(cover).collect()
@@ -173,7 +213,9 @@ impl ExcerptChooser<'_> {
             }
             return cover.start..last + 1;
         }
-        let is_complete = |words: usize, at: usize| words >= max_words || words >= min_words && self.is_boundary(at);
+        let is_complete = |words: usize, at: usize| {
+            words >= max_words || words >= min_words && self.is_boundary(at)
+        };
         while !is_complete(words, last) && last + 1 < self.tokens.len() {
             last += 1;
             words += usize::from(self.tokens[last].is_word());
@@ -191,8 +233,9 @@ impl ExcerptChooser<'_> {
     /// The first among those that have their whole cover, the most hits, and a good end.
     fn best_excerpt(&self, covers: &[Range<usize>]) -> Option<Range<usize>> {
         let excerpts = covers.iter().map(|cover| (self.excerpt(cover), cover.end));
-        let best =
-            excerpts.min_by_key(|(range, end)| Reverse((range.end >= *end, self.hits(range.clone()), self.is_boundary(range.end - 1))));
+        let best = excerpts.min_by_key(|(range, end)| {
+            Reverse((range.end >= *end, self.hits(range.clone()), self.is_boundary(range.end - 1)))
+        });
         best.map(|(range, _)| range)
     }
 
@@ -200,8 +243,12 @@ impl ExcerptChooser<'_> {
     fn split(&self, cover: &Range<usize>, fragments: &mut Vec<(Range<usize>, usize, usize)>) {
         let mut start = cover.start;
         while start < cover.end {
-            start = (start..cover.end).find(|at| self.tokens[*at].is_hit()).unwrap_or(cover.end - 1);
-            let taken = self.take_words(start..cover.end, self.options.max_words).last().map_or(start, |last| last + 1);
+            start =
+                (start..cover.end).find(|at| self.tokens[*at].is_hit()).unwrap_or(cover.end - 1);
+            let taken = self
+                .take_words(start..cover.end, self.options.max_words)
+                .last()
+                .map_or(start, |last| last + 1);
             let (mut words, mut end) = (self.words(start..taken), cover.end);
             if taken + 1 < cover.end {
                 end = (start..=taken).rfind(|at| self.tokens[*at].is_hit()).unwrap_or(start) + 1;
@@ -217,12 +264,20 @@ impl ExcerptChooser<'_> {
         let mut fragments = Vec::new();
         covers.iter().for_each(|cover| self.split(cover, &mut fragments));
         for _ in 0..self.options.max_fragments {
-            let Some((core, _, words)) = fragments.iter().min_by_key(|(_, hits, words)| (Reverse(*hits), *words)).cloned() else { return };
+            let Some((core, _, words)) =
+                fragments.iter().min_by_key(|(_, hits, words)| (Reverse(*hits), *words)).cloned()
+            else {
+                return;
+            };
             let room = self.options.max_words.saturating_sub(words);
-            let before = self.take_words((0..core.start).rev(), room / 2).take_while(|at| !is_shown[*at]);
+            let before =
+                self.take_words((0..core.start).rev(), room / 2).take_while(|at| !is_shown[*at]);
             let start = before.filter(|at| self.is_boundary(*at)).last().unwrap_or(core.start);
-            let after = self.take_words(core.end..self.tokens.len(), room - self.words(start..core.start)).take_while(|at| !is_shown[*at]);
-            let end = after.filter(|at| self.is_boundary(*at)).last().map_or(core.end, |last| last + 1);
+            let after = self
+                .take_words(core.end..self.tokens.len(), room - self.words(start..core.start))
+                .take_while(|at| !is_shown[*at]);
+            let end =
+                after.filter(|at| self.is_boundary(*at)).last().map_or(core.end, |last| last + 1);
             (start..end).for_each(|at| is_shown[at] = !self.tokens[at].is_repeated);
             fragments.retain(|(other, ..)| other.end <= start || other.start >= end);
         }
@@ -230,15 +285,28 @@ impl ExcerptChooser<'_> {
 }
 
 /// The excerpts of a text for a query.
-pub fn headline(config: &TextSearchConfig, text: &str, matcher: &QueryMatcher, options: &HeadlineOptions) -> String {
+pub fn headline(
+    config: &TextSearchConfig,
+    text: &str,
+    matcher: &QueryMatcher,
+    options: &HeadlineOptions,
+) -> String {
     let (mut tokens, mut position) = (Vec::new(), 0);
     for token in TextTokens::new(text).filter(|token| token.text.len() <= MAX_LEXEME_BYTES) {
         position += usize::from(is_indexed(&token));
         let lexeme = is_indexed(&token).then(|| config.lexeme(&token)).flatten();
-        let operands = matcher.query.operands().rev().filter(|(_, operand)| lexeme.as_ref().is_some_and(|own| operand.accepts_lexeme(own)));
-        let mut occurrences = operands.map(|(item, _)| (item, LexemePosition::new(position, 0).position));
+        let operands =
+            matcher.query.operands().rev().filter(|(_, operand)| {
+                lexeme.as_ref().is_some_and(|own| operand.accepts_lexeme(own))
+            });
+        let mut occurrences =
+            operands.map(|(item, _)| (item, LexemePosition::new(position, 0).position));
         tokens.push(HeadlineToken { token, occurrence: occurrences.next(), is_repeated: false });
-        tokens.extend(occurrences.map(|occurrence| HeadlineToken { token, occurrence: Some(occurrence), is_repeated: true }));
+        tokens.extend(occurrences.map(|occurrence| HeadlineToken {
+            token,
+            occurrence: Some(occurrence),
+            is_repeated: true,
+        }));
     }
     let chooser = ExcerptChooser { tokens, options };
     let mut is_shown = vec![false; chooser.tokens.len()];
@@ -254,16 +322,21 @@ pub fn headline(config: &TextSearchConfig, text: &str, matcher: &QueryMatcher, o
     }
     // A fragment of only repeated tokens shows nothing, but still counts as a match.
     if !has_fragments && !is_shown.contains(&true) {
-        chooser.take_words(0..chooser.tokens.len(), options.min_words).for_each(|at| is_shown[at] = true);
+        chooser
+            .take_words(0..chooser.tokens.len(), options.min_words)
+            .for_each(|at| is_shown[at] = true);
     }
-    let shown = Vec::from_iter(chooser.tokens.iter().zip(is_shown).filter(|(token, _)| !token.is_repeated));
+    let shown =
+        Vec::from_iter(chooser.tokens.iter().zip(is_shown).filter(|(token, _)| !token.is_repeated));
     let mut out = String::new();
     for (number, fragment) in shown.chunk_by(|a, b| a.1 == b.1).filter(|run| run[0].1).enumerate() {
         out.extend((number > 0).then_some(options.delimiter.as_str()));
         for (own, _) in fragment.iter().filter(|(own, _)| !own.has_parts()) {
             match own.token.kind {
                 TokenKind::Tag if !options.highlights_all => out.push(' '),
-                _ if own.is_hit() => out.extend([&options.start_mark, own.token.text, &options.stop_mark]),
+                _ if own.is_hit() => {
+                    out.extend([&options.start_mark, own.token.text, &options.stop_mark])
+                }
                 _ => out.push_str(own.token.text),
             }
         }

@@ -8,14 +8,25 @@ use eddyline_types::text_search::{QueryBuilder, QueryItem, QueryOperand, TsQuery
 const OPERATORS: &str = "!&|()<";
 
 /// Adds one subtree: the lexemes of a text, with the flags of `template`. Stop words count only between them.
-fn push_words(config: &TextSearchConfig, text: &str, template: &QueryOperand, operator: &QueryItem, query: &mut QueryBuilder) {
+fn push_words(
+    config: &TextSearchConfig,
+    text: &str,
+    template: &QueryOperand,
+    operator: &QueryItem,
+    query: &mut QueryBuilder,
+) {
     let mut last = None;
     for (position, lexeme) in config.lexemes(text).enumerate() {
         let Some(lexeme) = lexeme else { continue };
-        query.push_operand(QueryOperand { lexeme: lexeme.into_owned(), weights: template.weights, is_prefix: template.is_prefix });
+        query.push_operand(QueryOperand {
+            lexeme: lexeme.into_owned(),
+            weights: template.weights,
+            is_prefix: template.is_prefix,
+        });
         match (last.replace(position), operator) {
             (None, _) => {}
-            (Some(last), QueryItem::Phrase(_)) => query.push_postfix(QueryItem::Phrase((position - last).try_into().unwrap_or(u16::MAX))),
+            (Some(last), QueryItem::Phrase(_)) => query
+                .push_postfix(QueryItem::Phrase((position - last).try_into().unwrap_or(u16::MAX))),
             (Some(_), _) => query.push_postfix(operator.clone()),
         }
     }
@@ -30,7 +41,9 @@ fn push_phrase(config: &TextSearchConfig, text: &str, query: &mut QueryBuilder) 
 
 /// `to_tsquery`.
 pub fn to_query(config: &TextSearchConfig, text: &str) -> Result<TsQuery> {
-    parse_query(text, &mut |operand, query| push_words(config, &operand.lexeme, &operand, &QueryItem::Phrase(1), query))
+    parse_query(text, &mut |operand, query| {
+        push_words(config, &operand.lexeme, &operand, &QueryItem::Phrase(1), query)
+    })
 }
 
 /// `plainto_tsquery`.
@@ -52,7 +65,8 @@ fn after_or(text: &str) -> Option<&str> {
     let rest = text.split_at_checked(2).filter(|(word, _)| word.eq_ignore_ascii_case("or"))?.1;
     let mut later = rest.chars();
     let next = later.next()?;
-    (!matches!(next, '-' | '_' | '0'..='9') && !is_letter(next) && !later.all(is_space)).then_some(rest)
+    (!matches!(next, '-' | '_' | '0'..='9') && !is_letter(next) && !later.all(is_space))
+        .then_some(rest)
 }
 
 /// `websearch_to_tsquery`, which accepts every text.
@@ -71,7 +85,10 @@ pub fn web_query(config: &TextSearchConfig, text: &str) -> TsQuery {
         (words, rest) = match rest.strip_prefix('"') {
             Some(quoted) => quoted.split_once('"').unwrap_or((quoted, "")),
             None => {
-                let end = rest.char_indices().skip(1).find(|(_, next)| is_ignored(*next) || matches!(next, '"' | ':'));
+                let end = rest
+                    .char_indices()
+                    .skip(1)
+                    .find(|(_, next)| is_ignored(*next) || matches!(next, '"' | ':'));
                 rest.split_at(end.map_or(rest.len(), |(end, _)| end))
             }
         };

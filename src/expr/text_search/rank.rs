@@ -2,7 +2,9 @@
 
 use super::matching::QueryMatcher;
 use eddyline_env::watchdog;
-use eddyline_types::text_search::{Lexeme, LexemePosition, MAX_POSITION, QueryItem, QueryOperand, TsQuery, TsVector};
+use eddyline_types::text_search::{
+    Lexeme, LexemePosition, MAX_POSITION, QueryItem, QueryOperand, TsQuery, TsVector,
+};
 use std::f64::consts::LN_2;
 
 /// Of D, C, B and A.
@@ -24,7 +26,10 @@ mod divide_by {
 
 /// A stripped lexeme counts once, at the end.
 fn positions(lexeme: &Lexeme<'_>) -> impl Iterator<Item = LexemePosition> + Clone {
-    lexeme.positions().chain((lexeme.positions().len() == 0).then_some(LexemePosition { position: MAX_POSITION, weight: 0 }))
+    lexeme.positions().chain(
+        (lexeme.positions().len() == 0)
+            .then_some(LexemePosition { position: MAX_POSITION, weight: 0 }),
+    )
 }
 
 fn length(document: TsVector<'_>) -> f64 {
@@ -47,13 +52,19 @@ fn frequency(document: TsVector<'_>, operands: &[&QueryOperand], weights: &[f32;
                 (heaviest, its_divisor) = (weight, divisor);
             }
         }
-        total = (f64::from(total) + f64::from(heaviest + sum - heaviest / its_divisor) / INVERSE_SQUARES) as f32;
+        total = (f64::from(total)
+            + f64::from(heaviest + sum - heaviest / its_divisor) / INVERSE_SQUARES)
+            as f32;
     }
     total / operands.len() as f32
 }
 
 fn closeness(distance: u16) -> f32 {
-    if distance > 100 { 1e-30 } else { (1.0 / (1.005 + 0.05 * (f64::from(distance) / 1.5 - 2.0).exp())) as f32 }
+    if distance > 100 {
+        1e-30
+    } else {
+        (1.0 / (1.005 + 0.05 * (f64::from(distance) / 1.5 - 2.0).exp())) as f32
+    }
 }
 
 /// Each pair of different lexemes counts by how close they are, and the pairs combine as independent probabilities.
@@ -67,13 +78,21 @@ fn proximity(document: TsVector<'_>, operands: &[&QueryOperand], weights: &[f32;
             last = Some(lexeme);
             for other in &earlier {
                 let is_stripped = lexeme.positions().len() == 0 || other.positions().len() == 0;
-                for (a, b) in positions(&lexeme).flat_map(|a| positions(other).map(move |b| (a, b))) {
-                    let Some(distance) = Some(a.position.abs_diff(b.position)).filter(|gap| *gap > 0).or(is_stripped.then_some(u16::MAX))
+                for (a, b) in positions(&lexeme).flat_map(|a| positions(other).map(move |b| (a, b)))
+                {
+                    let Some(distance) = Some(a.position.abs_diff(b.position))
+                        .filter(|gap| *gap > 0)
+                        .or(is_stripped.then_some(u16::MAX))
                     else {
                         continue;
                     };
-                    let pair = (weights[usize::from(a.weight)] * weights[usize::from(b.weight)] * closeness(distance)).sqrt();
-                    total = Some(total.map_or(pair, |total: f32| (1.0 - (1.0 - f64::from(total)) * (1.0 - f64::from(pair))) as f32));
+                    let pair = (weights[usize::from(a.weight)]
+                        * weights[usize::from(b.weight)]
+                        * closeness(distance))
+                    .sqrt();
+                    total = Some(total.map_or(pair, |total: f32| {
+                        (1.0 - (1.0 - f64::from(total)) * (1.0 - f64::from(pair))) as f32
+                    }));
                 }
             }
         }
@@ -83,14 +102,21 @@ fn proximity(document: TsVector<'_>, operands: &[&QueryOperand], weights: &[f32;
 }
 
 /// `ts_rank`.
-pub fn frequency_rank(weights: &[f32; 4], document: TsVector<'_>, query: &TsQuery, normalization: i32) -> f32 {
+pub fn frequency_rank(
+    weights: &[f32; 4],
+    document: TsVector<'_>,
+    query: &TsQuery,
+    normalization: i32,
+) -> f32 {
     let mut operands = Vec::from_iter(query.operands().rev().map(|(_, operand)| operand));
     operands.sort_by_key(|operand| &operand.lexeme);
     operands.dedup_by_key(|operand| &operand.lexeme);
     let distinct = document.lexemes().len() as f64;
     let mut rank = match query.items().last() {
         _ if operands.is_empty() || distinct == 0.0 => return 0.0,
-        Some(QueryItem::And | QueryItem::Phrase(_)) if operands.len() > 1 => proximity(document, &operands, weights),
+        Some(QueryItem::And | QueryItem::Phrase(_)) if operands.len() > 1 => {
+            proximity(document, &operands, weights)
+        }
         _ => frequency(document, &operands, weights),
     };
     let mut divide = |flag: i32, divisor: &dyn Fn(f32) -> f64| {
@@ -115,12 +141,21 @@ struct OperandOccurrence<'a> {
 }
 
 /// `ts_rank_cd`, after Clarke, Cormack and Tudhope: each shortest stretch that matches counts by its weights, and less for other words in it.
-pub fn cover_density_rank(weights: &[f32; 4], document: TsVector<'_>, matcher: &QueryMatcher, normalization: i32) -> f32 {
+pub fn cover_density_rank(
+    weights: &[f32; 4],
+    document: TsVector<'_>,
+    matcher: &QueryMatcher,
+    normalization: i32,
+) -> f32 {
     let mut occurrences = Vec::new();
     for (item, operand) in matcher.query.operands() {
         for lexeme in find(document, operand) {
             let accepted = lexeme.positions().filter(|at| operand.accepts_weight(at.weight));
-            occurrences.extend(accepted.map(|at| OperandOccurrence { at, lexeme: lexeme.text, item }));
+            occurrences.extend(accepted.map(|at| OperandOccurrence {
+                at,
+                lexeme: lexeme.text,
+                item,
+            }));
         }
     }
     if occurrences.is_empty() {
@@ -130,20 +165,33 @@ pub fn cover_density_rank(weights: &[f32; 4], document: TsVector<'_>, matcher: &
     let words = Vec::from_iter(occurrences.chunk_by(|a, b| (a.at, a.lexeme) == (b.at, b.lexeme)));
     let matches = |first: usize, last: usize| {
         watchdog::safepoint();
-        matcher.matches_occurrences(words[first..=last].iter().copied().flatten().map(|found| (found.item, found.at.position)))
+        matcher.matches_occurrences(
+            words[first..=last]
+                .iter()
+                .copied()
+                .flatten()
+                .map(|found| (found.item, found.at.position)),
+        )
     };
     let (mut rank, mut start) = (0.0, 0);
     let mut centres = Vec::new();
     while let Some(last) = (start..words.len()).find(|last| matches(start, *last)) {
         let first = (start..=last).rev().find(|first| matches(*first, last)).unwrap_or(start);
-        let inverse_weights: f64 = words[first..=last].iter().map(|word| 1.0 / f64::from(weights[usize::from(word[0].at.weight)])).sum();
+        let inverse_weights: f64 = words[first..=last]
+            .iter()
+            .map(|word| 1.0 / f64::from(weights[usize::from(word[0].at.weight)]))
+            .sum();
         let [from, to] = [first, last].map(|word| usize::from(words[word][0].at.position));
         let others = (to - from).checked_sub(last - first).unwrap_or((last - first) / 2);
         rank += (last - first + 1) as f64 / inverse_weights / (1 + others) as f64;
         centres.push((from + to) as f64 / 2.0);
         start = first + 1;
     }
-    let inverse_distances: f64 = centres.windows(2).filter(|pair| pair[1] > pair[0]).map(|pair| 1.0 / (pair[1] - pair[0])).sum();
+    let inverse_distances: f64 = centres
+        .windows(2)
+        .filter(|pair| pair[1] > pair[0])
+        .map(|pair| 1.0 / (pair[1] - pair[0]))
+        .sum();
     let distinct = document.lexemes().len() as f64;
     let mut divide = |flag: i32, divisor: &dyn Fn(f64) -> f64| {
         if normalization & flag != 0 {
@@ -152,7 +200,9 @@ pub fn cover_density_rank(weights: &[f32; 4], document: TsVector<'_>, matcher: &
     };
     divide(divide_by::LOG_LENGTH, &|_| (length(document) + 1.0).ln());
     divide(divide_by::LENGTH, &|_| length(document));
-    divide(divide_by::COVER_DISTANCE, &|_| if inverse_distances > 0.0 { centres.len() as f64 / inverse_distances } else { 1.0 });
+    divide(divide_by::COVER_DISTANCE, &|_| {
+        if inverse_distances > 0.0 { centres.len() as f64 / inverse_distances } else { 1.0 }
+    });
     divide(divide_by::DISTINCT, &|_| distinct);
     divide(divide_by::LOG_DISTINCT, &|_| (distinct + 1.0).ln() / LN_2);
     divide(divide_by::ITSELF, &|rank| rank + 1.0);

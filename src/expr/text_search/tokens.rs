@@ -38,8 +38,10 @@ fn is_in(class: &Regex, character: char) -> bool {
 
 /// As the C library's `iswalpha`, which includes the digits of other scripts.
 pub(super) fn is_letter(character: char) -> bool {
-    static DIGITS: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\p{Nd}").expect("a valid class"));
-    character.is_alphabetic() || !character.is_ascii() && character.is_numeric() && is_in(&DIGITS, character)
+    static DIGITS: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"\p{Nd}").expect("a valid class"));
+    character.is_alphabetic()
+        || !character.is_ascii() && character.is_numeric() && is_in(&DIGITS, character)
 }
 
 /// A letter, or a combining mark, which continues a word and begins none.
@@ -101,7 +103,11 @@ impl TokenScanner<'_> {
     /// A token that begins with a letter or a digit.
     fn word_or_number(&self) -> TokenEnd {
         let is_number = self.has(0, is_digit);
-        let plain = if is_number { self.skip(0, is_digit) } else { self.skip(0, |next| next.is_ascii_alphabetic()) };
+        let plain = if is_number {
+            self.skip(0, is_digit)
+        } else {
+            self.skip(0, |next| next.is_ascii_alphabetic())
+        };
         let end = self.skip(plain, is_word_character);
         let has_digits = is_number || self.text[plain..end].contains(is_digit);
         let kind = if has_digits { TokenKind::Alphanumeric } else { TokenKind::Word };
@@ -115,7 +121,9 @@ impl TokenScanner<'_> {
         let longer = match self.byte(end) {
             b'/' if is_plain || has_digits => self.file(end),
             _ if is_number && is_plain => Some((TokenKind::Number, self.fraction(end, true))),
-            b'.' if is_plain || has_digits => self.has(end + 1, is_name_start).then(|| self.file(end + 1)).flatten(),
+            b'.' if is_plain || has_digits => {
+                self.has(end + 1, is_name_start).then(|| self.file(end + 1)).flatten()
+            }
             b'@' if has_digits && !is_plain => self.email(end),
             b':' if is_plain => self.after(end, "://").map(|end| (TokenKind::Markup, end)),
             b'-' => self.compound(end),
@@ -136,7 +144,8 @@ impl TokenScanner<'_> {
     /// What follows the first digits of a number.
     fn fraction(&self, at: usize, may_be_version: bool) -> usize {
         let Some(end) = self.dotted_digits(at) else { return self.exponent(at).unwrap_or(at) };
-        let version = std::iter::successors(self.dotted_digits(end), |end| self.dotted_digits(*end)).last();
+        let version =
+            std::iter::successors(self.dotted_digits(end), |end| self.dotted_digits(*end)).last();
         version.filter(|_| may_be_version).or(self.exponent(end)).unwrap_or(end)
     }
 
@@ -144,7 +153,11 @@ impl TokenScanner<'_> {
     fn signed_number(&self) -> Option<TokenEnd> {
         let end = self.run(1, is_digit)?;
         let is_version = self.dotted_digits(end).and_then(|end| self.dotted_digits(end)).is_some();
-        Some(if is_version { (TokenKind::Blank, 1) } else { (TokenKind::Number, self.fraction(end, false)) })
+        Some(if is_version {
+            (TokenKind::Blank, 1)
+        } else {
+            (TokenKind::Number, self.fraction(end, false))
+        })
     }
 
     /// A host, a URL or an email address whose first label has begun. A host ends in a label of two or more letters.
@@ -167,13 +180,19 @@ impl TokenScanner<'_> {
         let end = found?;
         let end = self.after(end, ":").and_then(|port| self.run(port, is_digit)).unwrap_or(end);
         let is_path = |next: char| next.is_ascii_graphic() && !"\"<>\\^`{|}".contains(next);
-        let path = self.after(end, "/").filter(|_| !self.is_domain).and_then(|path| self.run(path, is_path));
+        let path = self
+            .after(end, "/")
+            .filter(|_| !self.is_domain)
+            .and_then(|path| self.run(path, is_path));
         Some(path.map_or((TokenKind::Host, end), |end| (TokenKind::Url, end)))
     }
 
     fn email(&self, at: usize) -> Option<TokenEnd> {
-        let start = self.after(at, "@").filter(|start| !self.is_domain && self.byte(*start).is_ascii_alphanumeric())?;
-        let (kind, length) = TokenScanner { text: &self.text[start..], is_domain: true }.word_or_number();
+        let start = self
+            .after(at, "@")
+            .filter(|start| !self.is_domain && self.byte(*start).is_ascii_alphanumeric())?;
+        let (kind, length) =
+            TokenScanner { text: &self.text[start..], is_domain: true }.word_or_number();
         (kind == TokenKind::Host).then_some((TokenKind::Address, start + length))
     }
 
@@ -194,7 +213,10 @@ impl TokenScanner<'_> {
             let start = at + usize::from(self.byte(at) == b'/');
             match (self.byte(start), self.byte(start + 1)) {
                 _ if self.has(start, is_name_start) => at = start,
-                (b'.', b'.') if start + 2 == self.text.len() || self.has(start + 2, |next| next == '/' || is_space(next)) => {
+                (b'.', b'.')
+                    if start + 2 == self.text.len()
+                        || self.has(start + 2, |next| next == '/' || is_space(next)) =>
+                {
                     at = start + 2;
                     found = Some(at);
                 }
@@ -210,7 +232,8 @@ impl TokenScanner<'_> {
     /// A part after a hyphen needs a letter.
     fn part(&self, at: usize) -> Option<usize> {
         let letter = self.skip(at, is_digit);
-        self.has(letter, if letter == at { is_letter } else { is_word_letter }).then(|| self.skip(letter, is_word_character))
+        self.has(letter, if letter == at { is_letter } else { is_word_letter })
+            .then(|| self.skip(letter, is_word_character))
     }
 
     fn compound(&self, at: usize) -> Option<TokenEnd> {
@@ -228,8 +251,13 @@ impl TokenScanner<'_> {
     }
 
     fn xml_name(&self, at: usize) -> Option<usize> {
-        let has_start = self.has(at, |next| next.is_ascii_alphabetic() || matches!(next, ':' | '_'));
-        has_start.then(|| self.skip(at, |next| is_digit(next) || is_letter(next) || matches!(next, ':' | '_' | '.' | '-')))
+        let has_start =
+            self.has(at, |next| next.is_ascii_alphabetic() || matches!(next, ':' | '_'));
+        has_start.then(|| {
+            self.skip(at, |next| {
+                is_digit(next) || is_letter(next) || matches!(next, ':' | '_' | '.' | '-')
+            })
+        })
     }
 
     /// Notes where a script or a style sheet begins or ends.
@@ -253,7 +281,9 @@ impl TokenScanner<'_> {
 
     fn attributes(&self, mut at: usize) -> Option<usize> {
         loop {
-            at = self.skip(at, |next| next.is_ascii_alphanumeric() || is_space(next) || "=-_#/:.&?%~".contains(next));
+            at = self.skip(at, |next| {
+                next.is_ascii_alphanumeric() || is_space(next) || "=-_#/:.&?%~".contains(next)
+            });
             let quote @ (b'\'' | b'"') = self.byte(at) else { return self.after(at, ">") };
             let mut quoted = self.text[at + 1..].char_indices();
             let mut may_escape = true;
@@ -269,8 +299,13 @@ impl TokenScanner<'_> {
     }
 
     fn blank(&self, is_in_script: bool) -> TokenEnd {
-        let goes_on =
-            |next: char| next != '<' && (is_in_script || !(matches!(next, '-' | '+' | '&' | '/') || is_digit(next) || is_letter(next)));
+        let goes_on = |next: char| {
+            next != '<'
+                && (is_in_script
+                    || !(matches!(next, '-' | '+' | '&' | '/')
+                        || is_digit(next)
+                        || is_letter(next)))
+        };
         (TokenKind::Blank, self.skip(self.text.chars().next().map_or(0, char::len_utf8), goes_on))
     }
 }
@@ -290,8 +325,12 @@ impl<'a> TextTokens<'a> {
 
     fn split_compound(&mut self, compound: &'a str) {
         for text in compound.split('-') {
-            let kind = if text.contains(is_digit) { TokenKind::Alphanumeric } else { TokenKind::Word };
-            self.parts.extend([TextToken { kind, text }, TextToken { kind: TokenKind::Blank, text: "-" }]);
+            let kind =
+                if text.contains(is_digit) { TokenKind::Alphanumeric } else { TokenKind::Word };
+            self.parts.extend([
+                TextToken { kind, text },
+                TextToken { kind: TokenKind::Blank, text: "-" },
+            ]);
         }
         // A hyphen before a number is then no sign.
         match self.rest.strip_prefix('-').filter(|rest| rest.starts_with(is_word_character)) {
@@ -324,7 +363,10 @@ impl<'a> Iterator for TextTokens<'a> {
             self.split_compound(text);
         } else if kind == TokenKind::Url {
             let (host, path) = text.split_at(text.find('/').unwrap_or(0));
-            self.parts.extend([TextToken { kind: TokenKind::Host, text: host }, TextToken { kind: TokenKind::Address, text: path }]);
+            self.parts.extend([
+                TextToken { kind: TokenKind::Host, text: host },
+                TextToken { kind: TokenKind::Address, text: path },
+            ]);
         }
         Some(TextToken { kind, text })
     }

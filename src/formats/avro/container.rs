@@ -28,45 +28,68 @@ impl AvroContainer {
     pub fn open(head: &[u8], columns: &[Option<String>]) -> Result<Option<Self>> {
         let Some(mut rest) = head.strip_prefix(MAGIC) else {
             check_is_text(head)?;
-            return Err(Error::user(SqlState::DATA_EXCEPTION, "the file is not an Avro container file"));
+            return Err(Error::user(
+                SqlState::DATA_EXCEPTION,
+                "the file is not an Avro container file",
+            ));
         };
         let (schema, codec, marker) = match metadata(&mut rest) {
             Err(error) if error.message() == cut().message() => return Ok(None),
             other => other?,
         };
-        let codec = CODECS.into_iter().find(|known| known.as_bytes() == codec).ok_or_else(|| {
-            Error::unsupported(format!("the Avro codec \"{}\" is not supported", crate::convert::shown(codec)))
+        let codec =
+            CODECS.into_iter().find(|known| known.as_bytes() == codec).ok_or_else(|| {
+                Error::unsupported(format!(
+                    "the Avro codec \"{}\" is not supported",
+                    crate::convert::shown(codec)
+                ))
                 .with_hint("Use deflate, snappy or zstandard.")
-        })?;
-        let reader = AvroReader::new(AvroSchema::parse(&SchemaSource::new("AVRO", schema))?, columns);
-        Ok(Some(AvroContainer { reader, header_bytes: head.len() - rest.len(), codec, marker: marker.to_vec() }))
+            })?;
+        let reader =
+            AvroReader::new(AvroSchema::parse(&SchemaSource::new("AVRO", schema))?, columns);
+        Ok(Some(AvroContainer {
+            reader,
+            header_bytes: head.len() - rest.len(),
+            codec,
+            marker: marker.to_vec(),
+        }))
     }
 
     /// The length of the block that starts with these bytes.
     pub fn block_bytes(mut head: &[u8]) -> Result<u64> {
         let before = head.len();
         let size = integer(&mut head).and_then(|_| integer(&mut head))?;
-        Ok(u64::try_from(size).map_err(|_| malformed("a length is negative"))? + (before - head.len() + MARKER_BYTES) as u64)
+        Ok(u64::try_from(size).map_err(|_| malformed("a length is negative"))?
+            + (before - head.len() + MARKER_BYTES) as u64)
     }
 
     /// Decompresses a block to at most `limit` bytes. Returns its record count and data.
     pub fn records(&self, mut block: &[u8], limit: u64) -> Result<(u64, Vec<u8>)> {
-        let count = u64::try_from(integer(&mut block)?).map_err(|_| malformed("a count is negative"))?;
+        let count =
+            u64::try_from(integer(&mut block)?).map_err(|_| malformed("a count is negative"))?;
         let data = bytes(&mut block)?;
         if block != self.marker {
             return Err(malformed("a block does not end with the file's marker"));
         }
-        let damaged = |why: &dyn std::fmt::Display| malformed(&format!("a block cannot be decompressed: {why}"));
+        let damaged = |why: &dyn std::fmt::Display| {
+            malformed(&format!("a block cannot be decompressed: {why}"))
+        };
         let mut records = Vec::new();
         let read = match self.codec {
-            "deflate" => flate2::bufread::DeflateDecoder::new(data).take(limit + 1).read_to_end(&mut records),
-            "zstandard" => zstd::Decoder::with_buffer(data).and_then(|decoder| decoder.take(limit + 1).read_to_end(&mut records)),
+            "deflate" => {
+                flate2::bufread::DeflateDecoder::new(data).take(limit + 1).read_to_end(&mut records)
+            }
+            "zstandard" => zstd::Decoder::with_buffer(data)
+                .and_then(|decoder| decoder.take(limit + 1).read_to_end(&mut records)),
             "snappy" => {
                 let (data, checksum) = data.split_last_chunk::<4>().ok_or_else(cut)?;
-                if snap::raw::decompress_len(data).map_err(|error| damaged(&error))? as u64 > limit {
+                if snap::raw::decompress_len(data).map_err(|error| damaged(&error))? as u64 > limit
+                {
                     return Err(too_large(limit));
                 }
-                records = snap::raw::Decoder::new().decompress_vec(data).map_err(|error| damaged(&error))?;
+                records = snap::raw::Decoder::new()
+                    .decompress_vec(data)
+                    .map_err(|error| damaged(&error))?;
                 if crc32fast::hash(&records) != u32::from_be_bytes(*checksum) {
                     return Err(damaged(&"its checksum is wrong"));
                 }
@@ -79,7 +102,11 @@ impl AvroContainer {
             return Err(too_large(limit));
         }
         // Records can have zero size, so their count must be bounded.
-        if count > records.len() as u64 + (1 << 20) { Err(malformed("a block has more records than bytes")) } else { Ok((count, records)) }
+        if count > records.len() as u64 + (1 << 20) {
+            Err(malformed("a block has more records than bytes"))
+        } else {
+            Ok((count, records))
+        }
     }
 }
 

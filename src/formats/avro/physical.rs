@@ -29,7 +29,10 @@ impl AvroSchema {
     }
 
     fn stripped(mut self) -> Self {
-        self.records.iter_mut().flat_map(|record| &mut record.fields).for_each(|field| strip(&mut field.of));
+        self.records
+            .iter_mut()
+            .flat_map(|record| &mut record.fields)
+            .for_each(|field| strip(&mut field.of));
         self
     }
 }
@@ -51,20 +54,30 @@ pub fn read_container(file: &[u8], each: &mut dyn FnMut(&Datum<'_>) -> Result<()
 }
 
 /// A file of one compressed block, with further entries in its header.
-pub fn write_container(schema: &Value, header: &[(&str, String)], records: &[Datum<'_>]) -> Result<Vec<u8>> {
+pub fn write_container(
+    schema: &Value,
+    header: &[(&str, String)],
+    records: &[Datum<'_>],
+) -> Result<Vec<u8>> {
     let own = [("avro.schema", schema.to_string()), ("avro.codec", "deflate".to_owned())];
     let marker = [(); 2].map(|()| eddyline_env::random::next_u64().to_le_bytes()).concat();
     let mut file = MAGIC.to_vec();
     put_integer((own.len() + header.len()) as i64, &mut file);
-    own.iter().chain(header).flat_map(|(name, value)| [name, value.as_str()]).for_each(|text| put_bytes(text.as_bytes(), &mut file));
+    own.iter()
+        .chain(header)
+        .flat_map(|(name, value)| [name, value.as_str()])
+        .for_each(|text| put_bytes(text.as_bytes(), &mut file));
     file.push(0);
     file.extend(&marker);
     if !records.is_empty() {
         let writer = AvroSchema::physical(schema)?;
         let (mut plain, mut block) = (Vec::new(), Vec::new());
         records.iter().try_for_each(|record| writer.write(record, &mut plain))?;
-        let compressed = flate2::bufread::DeflateEncoder::new(plain.as_slice(), flate2::Compression::fast()).read_to_end(&mut block);
-        compressed.map_err(|error| Error::internal(format!("cannot compress an Avro block: {error}")))?;
+        let compressed =
+            flate2::bufread::DeflateEncoder::new(plain.as_slice(), flate2::Compression::fast())
+                .read_to_end(&mut block);
+        compressed
+            .map_err(|error| Error::internal(format!("cannot compress an Avro block: {error}")))?;
         put_integer(records.len() as i64, &mut file);
         put_bytes(&block, &mut file);
         file.extend(marker);

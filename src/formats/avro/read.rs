@@ -43,12 +43,18 @@ impl AvroReader {
         let bind = |record: &super::schema::RecordType| {
             let names: Vec<&str> = record.fields.iter().map(|field| field.name.as_str()).collect();
             let fields = record.fields.iter().enumerate();
-            let aliases: Vec<(usize, &str)> = fields.flat_map(|(at, field)| field.aliases.iter().map(move |a| (at, a.as_str()))).collect();
+            let aliases: Vec<(usize, &str)> = fields
+                .flat_map(|(at, field)| field.aliases.iter().map(move |a| (at, a.as_str())))
+                .collect();
             let binding = FieldMapping::new(&names, &aliases, columns);
             let is_used = binding.matched() > 0;
             (binding, is_used)
         };
-        AvroReader { bindings: schema.records.iter().map(bind).collect(), schema, fingerprint: Default::default() }
+        AvroReader {
+            bindings: schema.records.iter().map(bind).collect(),
+            schema,
+            fingerprint: Default::default(),
+        }
     }
 
     /// Whether its values are records, not bare values.
@@ -63,18 +69,30 @@ impl AvroReader {
 
     /// The fields of its records.
     pub fn field_names(&self) -> Vec<&str> {
-        self.schema.root.records().flat_map(|record| &self.schema.records[record].fields).map(|field| field.name.as_str()).collect()
+        self.schema
+            .root
+            .records()
+            .flat_map(|record| &self.schema.records[record].fields)
+            .map(|field| field.name.as_str())
+            .collect()
     }
 
     /// A message without the header of the single-object encoding, if it has one.
     pub(crate) fn single_object<'a>(&self, message: &'a [u8]) -> Result<&'a [u8]> {
-        let Some(([0xc3, 1, named @ ..], body)) = message.split_first_chunk::<10>() else { return Ok(message) };
-        if u64::from_le_bytes(*named) == *self.fingerprint.get_or_init(|| self.schema.fingerprint()) {
+        let Some(([0xc3, 1, named @ ..], body)) = message.split_first_chunk::<10>() else {
+            return Ok(message);
+        };
+        if u64::from_le_bytes(*named) == *self.fingerprint.get_or_init(|| self.schema.fingerprint())
+        {
             return Ok(body);
         }
         // A bare record can start with the same two bytes.
         let is_bare = self.length(message).is_ok_and(|length| length == message.len());
-        if is_bare { Ok(message) } else { Err(malformed("the message was written with another schema")) }
+        if is_bare {
+            Ok(message)
+        } else {
+            Err(malformed("the message was written with another schema"))
+        }
     }
 
     /// The value at the start of some bytes. `None`: it is null.
@@ -82,7 +100,11 @@ impl AvroReader {
     pub fn record<'a>(&'a self, bytes: &'a [u8]) -> Result<Option<AvroRecord<'a>>> {
         let mut cursor = AvroCursor::new(&self.schema, bytes);
         let of = cursor.branch(&self.schema.root)?;
-        Ok((!matches!(of.kind, AvroKind::Null)).then_some(AvroRecord { reader: self, of, bytes: cursor.rest }))
+        Ok((!matches!(of.kind, AvroKind::Null)).then_some(AvroRecord {
+            reader: self,
+            of,
+            bytes: cursor.rest,
+        }))
     }
 
     /// The length of that value.
@@ -99,23 +121,38 @@ impl<'a> AvroRecord<'a> {
         let mut cursor = AvroCursor::new(schema, self.bytes);
         let AvroKind::Record(record) = self.of.kind else {
             // A bare value is a message key, or the row of a relation with one column.
-            let mut columns = row.names().iter().enumerate().filter(|(_, name)| name.is_some()).map(|(at, _)| at);
-            let at =
-                if row.is_only_key() { Some(crate::key::only_column(row)?) } else { columns.next().filter(|_| columns.next().is_none()) };
-            cursor.set(self.of, at.ok_or_else(|| record_error(malformed("it is not a record")))?, row)?;
+            let mut columns =
+                row.names().iter().enumerate().filter(|(_, name)| name.is_some()).map(|(at, _)| at);
+            let at = if row.is_only_key() {
+                Some(crate::key::only_column(row)?)
+            } else {
+                columns.next().filter(|_| columns.next().is_none())
+            };
+            cursor.set(
+                self.of,
+                at.ok_or_else(|| record_error(malformed("it is not a record")))?,
+                row,
+            )?;
             return Ok(cursor.rest.len());
         };
         let (record, (binding, is_used)) = (&schema.records[record], &self.reader.bindings[record]);
         if !is_used && !row.is_all_key() {
             let names: Vec<&str> = record.fields.iter().map(|field| field.name.as_str()).collect();
-            return Err(crate::decoder::no_column(&format!("the Avro record {}", record.name), &names));
+            return Err(crate::decoder::no_column(
+                &format!("the Avro record {}", record.name),
+                &names,
+            ));
         }
         row.note_schema(record.fields.iter().map(|field| field.name.as_str()), binding);
         for (field, uses) in record.fields.iter().zip(&binding.0) {
             match uses.as_slice() {
-                [only] if only.path.is_empty() && row.wants(only.column) => cursor.set(&field.of, only.column, row)?,
+                [only] if only.path.is_empty() && row.wants(only.column) => {
+                    cursor.set(&field.of, only.column, row)?
+                }
                 all if all.iter().any(|one| row.wants(one.column)) => {
-                    let datum = cursor.datum(&field.of, 0).map_err(|error| row.column(all[0].column).problem(error))?;
+                    let datum = cursor
+                        .datum(&field.of, 0)
+                        .map_err(|error| row.column(all[0].column).problem(error))?;
                     row.assign(all, &datum)?;
                 }
                 _ => cursor.skip(&field.of, 0).map_err(record_error)?,
@@ -127,7 +164,11 @@ impl<'a> AvroRecord<'a> {
     /// Fills a row and rejects trailing bytes.
     #[inline]
     pub(crate) fn fill_whole(&self, row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
-        if self.fill(row)? == 0 { Ok(()) } else { Err(record_error(malformed("bytes follow the record"))) }
+        if self.fill(row)? == 0 {
+            Ok(())
+        } else {
+            Err(record_error(malformed("bytes follow the record")))
+        }
     }
 
     /// The record as a change event of Debezium.
@@ -143,7 +184,11 @@ impl<'a> AvroRecord<'a> {
             }
             let start = cursor.rest;
             cursor.skip(of, 0)?;
-            let row = AvroRecord { reader: self.reader, of, bytes: &start[..start.len() - cursor.rest.len()] };
+            let row = AvroRecord {
+                reader: self.reader,
+                of,
+                bytes: &start[..start.len() - cursor.rest.len()],
+            };
             match (field.name.as_str(), &of.kind) {
                 ("before", AvroKind::Record(_)) => before = Some(row),
                 ("after", AvroKind::Record(_)) => after = Some(row),
@@ -151,7 +196,11 @@ impl<'a> AvroRecord<'a> {
             }
         }
         let operation = DebeziumOperation::of(op.as_ref().map(String::as_bytes))?;
-        if cursor.rest.is_empty() { Ok(ChangeEvent { operation, before, after }) } else { Err(malformed("bytes follow the record")) }
+        if cursor.rest.is_empty() {
+            Ok(ChangeEvent { operation, before, after })
+        } else {
+            Err(malformed("bytes follow the record"))
+        }
     }
 }
 
@@ -210,7 +259,11 @@ impl AvroSchema {
 impl<'a> AvroCursor<'a> {
     #[inline]
     fn new(schema: &'a AvroSchema, rest: &'a [u8]) -> Self {
-        AvroCursor { schema, rest, budget: rest.len().saturating_mul(4).saturating_add(FREE_VALUES) }
+        AvroCursor {
+            schema,
+            rest,
+            budget: rest.len().saturating_mul(4).saturating_add(FREE_VALUES),
+        }
     }
 
     /// The type of the next value, with its union branch resolved.
@@ -218,16 +271,26 @@ impl<'a> AvroCursor<'a> {
     fn branch(&mut self, of: &'a AvroType) -> Result<&'a AvroType> {
         let AvroKind::Union(branches) = &of.kind else { return Ok(of) };
         let at = integer(&mut self.rest)?;
-        usize::try_from(at).ok().and_then(|at| branches.get(at)).ok_or_else(|| malformed("a union has no such type"))
+        usize::try_from(at)
+            .ok()
+            .and_then(|at| branches.get(at))
+            .ok_or_else(|| malformed("a union has no such type"))
     }
 
     fn spend(&mut self, values: usize, depth: usize) -> Result<()> {
-        self.budget = self.budget.checked_sub(values).ok_or_else(|| malformed("it has more values than its bytes can hold"))?;
+        self.budget = self
+            .budget
+            .checked_sub(values)
+            .ok_or_else(|| malformed("it has more values than its bytes can hold"))?;
         if depth > MAX_DEPTH { Err(malformed("it is nested too deeply")) } else { Ok(()) }
     }
 
     /// Calls `member` for each member of an array or map.
-    fn members(&mut self, depth: usize, mut member: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
+    fn members(
+        &mut self,
+        depth: usize,
+        mut member: impl FnMut(&mut Self) -> Result<()>,
+    ) -> Result<()> {
         loop {
             let count = integer(&mut self.rest)?;
             if count == 0 {
@@ -252,7 +315,9 @@ impl<'a> AvroCursor<'a> {
             AvroKind::Bytes | AvroKind::Text => drop(bytes(&mut self.rest)?),
             AvroKind::Fixed(_, size) => drop(take(&mut self.rest, *size)?),
             AvroKind::Array(item) => self.members(depth, |cursor| cursor.skip(item, depth + 1))?,
-            AvroKind::Map(value) => self.members(depth, |cursor| bytes(&mut cursor.rest).and_then(|_| cursor.skip(value, depth + 1)))?,
+            AvroKind::Map(value) => self.members(depth, |cursor| {
+                bytes(&mut cursor.rest).and_then(|_| cursor.skip(value, depth + 1))
+            })?,
             AvroKind::Record(at) => {
                 let fields = &self.schema.records[*at].fields;
                 self.spend(fields.len(), depth)?;
@@ -264,7 +329,12 @@ impl<'a> AvroCursor<'a> {
 
     /// Decodes the next value into a column. The most common types bypass [`Datum`].
     #[inline]
-    fn set(&mut self, of: &'a AvroType, at: usize, row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
+    fn set(
+        &mut self,
+        of: &'a AvroType,
+        at: usize,
+        row: &mut RowBuilder<'_>,
+    ) -> Result<(), RecordError> {
         let is_value = |branch: &&AvroType| !matches!(branch.kind, AvroKind::Null);
         let is_mixed = || matches!(&of.kind, AvroKind::Union(branches) if branches.iter().filter(is_value).count() > 1);
         let of = self.branch(of).map_err(record_error)?;
@@ -272,12 +342,16 @@ impl<'a> AvroCursor<'a> {
             // Such a union is `jsonb`, and its strings need not be JSON.
             (AvroKind::Text, LogicalAnnotation::Plain) if is_mixed() => row.set_by(at, |column| {
                 let text = bytes(&mut self.rest)?;
-                column.push_text(text).or_else(|error| column.push(&Datum::Quoted(str::from_utf8(text).map_err(|_| error)?.into())))
+                column.push_text(text).or_else(|error| {
+                    column.push(&Datum::Quoted(str::from_utf8(text).map_err(|_| error)?.into()))
+                })
             }),
             (AvroKind::Int | AvroKind::Long, LogicalAnnotation::Plain) => {
                 row.set_by(at, |column| column.push_integer(integer(&mut self.rest)?))
             }
-            (AvroKind::Text, LogicalAnnotation::Plain) => row.set_text(at, bytes(&mut self.rest).map_err(record_error)?),
+            (AvroKind::Text, LogicalAnnotation::Plain) => {
+                row.set_text(at, bytes(&mut self.rest).map_err(record_error)?)
+            }
             _ => {
                 let datum = self.datum(of, 0).map_err(|error| row.column(at).problem(error))?;
                 row.set(at, &datum)
@@ -295,28 +369,40 @@ impl<'a> AvroCursor<'a> {
                 _ => return Err(malformed("a boolean is neither 0 nor 1")),
             },
             AvroKind::Int | AvroKind::Long => Datum::Integer(integer(rest)?),
-            AvroKind::Float => Datum::Real(f32::from_le_bytes(take(rest, 4)?.try_into().map_err(|_| cut())?)),
-            AvroKind::Double => Datum::Double(f64::from_le_bytes(take(rest, 8)?.try_into().map_err(|_| cut())?)),
+            AvroKind::Float => {
+                Datum::Real(f32::from_le_bytes(take(rest, 4)?.try_into().map_err(|_| cut())?))
+            }
+            AvroKind::Double => {
+                Datum::Double(f64::from_le_bytes(take(rest, 8)?.try_into().map_err(|_| cut())?))
+            }
             AvroKind::Bytes => Datum::Bytes(bytes(rest)?.into()),
             AvroKind::Fixed(_, size) => Datum::Bytes(take(rest, *size)?.into()),
             AvroKind::Text => Datum::Text(bytes(rest)?.into()),
             AvroKind::Enum(_, symbols) => {
                 let at = integer(rest)?;
                 Datum::Symbol(
-                    usize::try_from(at).ok().and_then(|at| symbols.get(at)).ok_or_else(|| malformed("an enum has no such symbol"))?,
+                    usize::try_from(at)
+                        .ok()
+                        .and_then(|at| symbols.get(at))
+                        .ok_or_else(|| malformed("an enum has no such symbol"))?,
                     at,
                 )
             }
             AvroKind::Array(item) => {
                 let mut items = Vec::new();
-                self.members(depth, |cursor| cursor.datum(item, depth + 1).map(|item| items.push(item)))?;
+                self.members(depth, |cursor| {
+                    cursor.datum(item, depth + 1).map(|item| items.push(item))
+                })?;
                 Datum::List(items)
             }
             AvroKind::Map(value) => {
                 let mut entries = Vec::new();
                 self.members(depth, |cursor| {
-                    let key = str::from_utf8(bytes(&mut cursor.rest)?).map_err(|_| malformed("the key of a map is not UTF-8"))?;
-                    cursor.datum(value, depth + 1).map(|value| entries.push((Cow::Borrowed(key), value)))
+                    let key = str::from_utf8(bytes(&mut cursor.rest)?)
+                        .map_err(|_| malformed("the key of a map is not UTF-8"))?;
+                    cursor
+                        .datum(value, depth + 1)
+                        .map(|value| entries.push((Cow::Borrowed(key), value)))
                 })?;
                 Datum::Record(entries)
             }
@@ -326,7 +412,9 @@ impl<'a> AvroCursor<'a> {
                 Datum::Record(
                     fields
                         .iter()
-                        .map(|field| Ok((field.name.as_str().into(), self.datum(&field.of, depth + 1)?)))
+                        .map(|field| {
+                            Ok((field.name.as_str().into(), self.datum(&field.of, depth + 1)?))
+                        })
                         .collect::<Result<_>>()?,
                 )
             }

@@ -78,18 +78,25 @@ fn wrong(what: impl std::fmt::Display) -> Error {
 impl AvroType {
     /// The types that a value can have.
     pub(super) fn branches(&self) -> &[AvroType] {
-        if let AvroKind::Union(branches) = &self.kind { branches } else { std::slice::from_ref(self) }
+        if let AvroKind::Union(branches) = &self.kind {
+            branches
+        } else {
+            std::slice::from_ref(self)
+        }
     }
 
     /// The only non-null branch.
     pub(super) fn only_branch(&self) -> Option<&AvroType> {
-        let mut others = self.branches().iter().filter(|branch| !matches!(branch.kind, AvroKind::Null));
+        let mut others =
+            self.branches().iter().filter(|branch| !matches!(branch.kind, AvroKind::Null));
         others.next().filter(|_| others.next().is_none())
     }
 
     /// The branches that are records.
     pub(super) fn records(&self) -> impl Iterator<Item = usize> {
-        self.branches().iter().filter_map(|branch| if let AvroKind::Record(at) = branch.kind { Some(at) } else { None })
+        self.branches().iter().filter_map(|branch| {
+            if let AvroKind::Record(at) = branch.kind { Some(at) } else { None }
+        })
     }
 }
 
@@ -108,19 +115,35 @@ impl AvroSchema {
     pub(super) fn fingerprint(&self) -> u64 {
         const EMPTY: u64 = 0xc15d_213a_a4d7_a795;
         let shift = |crc: u64, _| (crc >> 1) ^ (EMPTY & (crc & 1).wrapping_neg());
-        self.canonical(&self.root, &mut Vec::new()).bytes().fold(EMPTY, |crc, byte| (0..8).fold(crc ^ u64::from(byte), shift))
+        self.canonical(&self.root, &mut Vec::new())
+            .bytes()
+            .fold(EMPTY, |crc, byte| (0..8).fold(crc ^ u64::from(byte), shift))
     }
 
     fn canonical(&self, of: &AvroType, seen: &mut Vec<String>) -> String {
         let name: &str = match &of.kind {
-            AvroKind::Array(item) => return format!(r#"{{"type":"array","items":{}}}"#, self.canonical(item, seen)),
-            AvroKind::Map(value) => return format!(r#"{{"type":"map","values":{}}}"#, self.canonical(value, seen)),
-            AvroKind::Union(all) => return format!("[{}]", all.iter().map(|one| self.canonical(one, seen)).collect::<Vec<_>>().join(",")),
+            AvroKind::Array(item) => {
+                return format!(r#"{{"type":"array","items":{}}}"#, self.canonical(item, seen));
+            }
+            AvroKind::Map(value) => {
+                return format!(r#"{{"type":"map","values":{}}}"#, self.canonical(value, seen));
+            }
+            AvroKind::Union(all) => {
+                return format!(
+                    "[{}]",
+                    all.iter().map(|one| self.canonical(one, seen)).collect::<Vec<_>>().join(",")
+                );
+            }
             AvroKind::Fixed(name, _) | AvroKind::Enum(name, _) => name,
             AvroKind::Record(at) => &self.records[*at].name,
             primitive => {
-                let is_it = |(_, kind): &&(&str, AvroKind)| std::mem::discriminant(kind) == std::mem::discriminant(primitive);
-                return format!("\"{}\"", PRIMITIVES.iter().find(is_it).map_or("", |(name, _)| name));
+                let is_it = |(_, kind): &&(&str, AvroKind)| {
+                    std::mem::discriminant(kind) == std::mem::discriminant(primitive)
+                };
+                return format!(
+                    "\"{}\"",
+                    PRIMITIVES.iter().find(is_it).map_or("", |(name, _)| name)
+                );
             }
         };
         if seen.iter().any(|known| known == name) {
@@ -129,11 +152,16 @@ impl AvroSchema {
         seen.push(name.to_owned());
         let rest = match &of.kind {
             AvroKind::Fixed(_, size) => format!(r#""fixed","size":{size}"#),
-            AvroKind::Enum(_, symbols) => format!(r#""enum","symbols":{}"#, Value::from(symbols.to_vec())),
+            AvroKind::Enum(_, symbols) => {
+                format!(r#""enum","symbols":{}"#, Value::from(symbols.to_vec()))
+            }
             _ => {
                 let fields = of.records().flat_map(|at| &self.records[at].fields);
-                let fields: Vec<String> =
-                    fields.map(|f| format!(r#"{{"name":"{}","type":{}}}"#, f.name, self.canonical(&f.of, seen))).collect();
+                let fields: Vec<String> = fields
+                    .map(|f| {
+                        format!(r#"{{"name":"{}","type":{}}}"#, f.name, self.canonical(&f.of, seen))
+                    })
+                    .collect();
                 format!(r#""record","fields":[{}]"#, fields.join(","))
             }
         };
@@ -150,42 +178,72 @@ struct AvroSchemaParser {
 impl AvroSchemaParser {
     fn text(&mut self, text: &[u8]) -> Result<AvroType> {
         // A primitive type may stand alone.
-        let alone = || text.iter().all(u8::is_ascii_alphanumeric).then(|| Value::from(String::from_utf8_lossy(text)));
+        let alone = || {
+            text.iter()
+                .all(u8::is_ascii_alphanumeric)
+                .then(|| Value::from(String::from_utf8_lossy(text)))
+        };
         // The JSON parser limits the nesting.
-        self.read(&serde_json::from_slice(text).or_else(|error| alone().ok_or_else(|| wrong(error)))?, "")
+        self.read(
+            &serde_json::from_slice(text).or_else(|error| alone().ok_or_else(|| wrong(error)))?,
+            "",
+        )
     }
 
     fn read(&mut self, value: &Value, space: &str) -> Result<AvroType> {
         match value {
             Value::String(name) => self.by_name(name, space),
             Value::Array(parts) => {
-                let parts: Vec<AvroType> = parts.iter().map(|part| self.read(part, space)).collect::<Result<_>>()?;
+                let parts: Vec<AvroType> =
+                    parts.iter().map(|part| self.read(part, space)).collect::<Result<_>>()?;
                 if parts.iter().any(|part| matches!(part.kind, AvroKind::Union(_))) {
                     return Err(wrong("a union holds a union"));
                 }
                 Ok(AvroType { kind: AvroKind::Union(parts), logical: LogicalAnnotation::Plain })
             }
-            Value::Object(attributes) => match attributes.get("type").ok_or_else(|| wrong("a type is missing"))? {
-                Value::String(kind) => self.complex(kind, attributes, space),
-                other => self.read(other, space),
-            },
+            Value::Object(attributes) => {
+                match attributes.get("type").ok_or_else(|| wrong("a type is missing"))? {
+                    Value::String(kind) => self.complex(kind, attributes, space),
+                    other => self.read(other, space),
+                }
+            }
             other => Err(wrong(format!("{other} is no type"))),
         }
     }
 
-    fn complex(&mut self, kind: &str, attributes: &Map<String, Value>, space: &str) -> Result<AvroType> {
+    fn complex(
+        &mut self,
+        kind: &str,
+        attributes: &Map<String, Value>,
+        space: &str,
+    ) -> Result<AvroType> {
         let text = |name: &str| attributes.get(name).and_then(Value::as_str);
-        let own_space = text("name").and_then(|name| Some(name.rsplit_once('.')?.0)).or_else(|| text("namespace")).unwrap_or(space);
-        let name = || text("name").map(|name| full_name(name, own_space)).ok_or_else(|| wrong(format!("a type {kind} has no name")));
-        let part = |name: &str| attributes.get(name).ok_or_else(|| wrong(format!("\"{name}\" of a type {kind} is missing")));
+        let own_space = text("name")
+            .and_then(|name| Some(name.rsplit_once('.')?.0))
+            .or_else(|| text("namespace"))
+            .unwrap_or(space);
+        let name = || {
+            text("name")
+                .map(|name| full_name(name, own_space))
+                .ok_or_else(|| wrong(format!("a type {kind} has no name")))
+        };
+        let part = |name: &str| {
+            attributes
+                .get(name)
+                .ok_or_else(|| wrong(format!("\"{name}\" of a type {kind} is missing")))
+        };
         let typed = |kind: AvroKind| AvroType { kind, logical: logical(attributes) };
         let named = match kind {
-            "array" => return Ok(typed(AvroKind::Array(Box::new(self.read(part("items")?, space)?)))),
+            "array" => {
+                return Ok(typed(AvroKind::Array(Box::new(self.read(part("items")?, space)?))));
+            }
             "map" => return Ok(typed(AvroKind::Map(Box::new(self.read(part("values")?, space)?)))),
             "enum" => typed(AvroKind::Enum(name()?.into(), strings(part("symbols")?).into())),
             "fixed" => {
-                let size =
-                    part("size")?.as_u64().and_then(|size| usize::try_from(size).ok()).ok_or_else(|| wrong("a size is not a number"))?;
+                let size = part("size")?
+                    .as_u64()
+                    .and_then(|size| usize::try_from(size).ok())
+                    .ok_or_else(|| wrong("a size is not a number"))?;
                 typed(AvroKind::Fixed(name()?.into(), size))
             }
             "record" | "error" => {
@@ -194,20 +252,29 @@ impl AvroSchemaParser {
             }
             other => {
                 let known = self.by_name(other, space)?;
-                return Ok(if logical(attributes) == LogicalAnnotation::Plain { known } else { typed(known.kind) });
+                return Ok(if logical(attributes) == LogicalAnnotation::Plain {
+                    known
+                } else {
+                    typed(known.kind)
+                });
             }
         };
         self.named.insert(name()?, named.clone());
         if let AvroKind::Record(at) = named.kind {
-            let fields = part("fields")?.as_array().ok_or_else(|| wrong("the fields are not an array"))?;
-            self.records[at].fields = fields.iter().map(|field| self.field(field, own_space)).collect::<Result<_>>()?;
+            let fields =
+                part("fields")?.as_array().ok_or_else(|| wrong("the fields are not an array"))?;
+            self.records[at].fields =
+                fields.iter().map(|field| self.field(field, own_space)).collect::<Result<_>>()?;
         }
         Ok(named)
     }
 
     fn field(&mut self, field: &Value, space: &str) -> Result<AvroField> {
         let name = field["name"].as_str().ok_or_else(|| wrong("a field has no name"))?;
-        let of = self.read(field.get("type").ok_or_else(|| wrong(format!("field \"{name}\" has no type")))?, space)?;
+        let of = self.read(
+            field.get("type").ok_or_else(|| wrong(format!("field \"{name}\" has no type")))?,
+            space,
+        )?;
         Ok(AvroField {
             name: name.to_owned(),
             aliases: strings(&field["aliases"]),
@@ -238,14 +305,21 @@ fn logical(attributes: &Map<String, Value>) -> LogicalAnnotation {
     let text = |name: &str| attributes.get(name).and_then(Value::as_str).unwrap_or_default();
     let number = |name: &str, parameter: &str| {
         let connect = || attributes.get("connect.parameters")?[parameter].as_str()?.parse().ok();
-        attributes.get(name).and_then(Value::as_i64).or_else(connect).and_then(|number| i32::try_from(number).ok()).unwrap_or(0)
+        attributes
+            .get(name)
+            .and_then(Value::as_i64)
+            .or_else(connect)
+            .and_then(|number| i32::try_from(number).ok())
+            .unwrap_or(0)
     };
     let decimal = LogicalAnnotation::Decimal {
         precision: number("precision", "connect.decimal.precision").unsigned_abs(),
         scale: number("scale", "scale"),
     };
     match LogicalAnnotation::of_connect(text("connect.name"), decimal) {
-        LogicalAnnotation::Plain if matches!(text("connect.type"), "int8" | "int16") => LogicalAnnotation::SmallInt,
+        LogicalAnnotation::Plain if matches!(text("connect.type"), "int8" | "int16") => {
+            LogicalAnnotation::SmallInt
+        }
         LogicalAnnotation::Plain => LogicalAnnotation::of_avro(text("logicalType"), decimal),
         known => known,
     }

@@ -11,7 +11,10 @@ use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, TextLength};
 use eddyline_types::network::InetValue;
 use eddyline_types::numeric::{NumberType, Numeric};
-use eddyline_types::time_parse::{POSTGRES_EPOCH, parse_date, parse_interval, parse_time, parse_timestamp, parse_timetz, round_micros};
+use eddyline_types::time_parse::{
+    POSTGRES_EPOCH, parse_date, parse_interval, parse_time, parse_timestamp, parse_timetz,
+    round_micros,
+};
 use eddyline_types::time_zone::Zone;
 use eddyline_types::value_parse::{self as input, out_of_range};
 use eddyline_types::{Error, Result, SqlState, json, sql_types, vector};
@@ -109,36 +112,51 @@ impl DatumColumn {
             (Datum::Null, _) => self.push_null(),
             (Datum::Text(text) | Datum::Document(text), _) => self.push_text(text),
             (Datum::Bytes(bytes), _) => self.push_bytes(bytes),
-            (_, ValueBuffer::Json(_) | ValueBuffer::JsonText(_)) => self.push_text(document::text(datum)?.as_bytes()),
+            (_, ValueBuffer::Json(_) | ValueBuffer::JsonText(_)) => {
+                self.push_text(document::text(datum)?.as_bytes())
+            }
             (Datum::Integer(value), _) => self.push_integer(*value),
             (Datum::Quoted(text), _) => self.push_str(text),
             (Datum::Number(text), _) => self.push_number(text),
             (Datum::Json(_) | Datum::List(_) | Datum::Record(_), _) => self.push_nested(datum),
-            (Datum::Symbol(_, number), _) if self.data_type.is_integer() => self.push_integer(*number),
-            (Datum::Symbol(label, _), _) => self.push_text(label.as_bytes()),
-            (_, ValueBuffer::Text(_) | ValueBuffer::Other(_) | ValueBuffer::TimeTz(_)) => self.push_str(&datum.to_text()?),
-            (Datum::Boolean(value), _) => self.push_boolean(*value),
-            (Datum::Real(value), ValueBuffer::Decimal(..) | ValueBuffer::Numeric(..) | ValueBuffer::WideDecimal(..)) => {
-                self.push_str(&value.to_string())
+            (Datum::Symbol(_, number), _) if self.data_type.is_integer() => {
+                self.push_integer(*number)
             }
+            (Datum::Symbol(label, _), _) => self.push_text(label.as_bytes()),
+            (_, ValueBuffer::Text(_) | ValueBuffer::Other(_) | ValueBuffer::TimeTz(_)) => {
+                self.push_str(&datum.to_text()?)
+            }
+            (Datum::Boolean(value), _) => self.push_boolean(*value),
+            (
+                Datum::Real(value),
+                ValueBuffer::Decimal(..) | ValueBuffer::Numeric(..) | ValueBuffer::WideDecimal(..),
+            ) => self.push_str(&value.to_string()),
             (Datum::Real(value), _) => self.push_double(f64::from(*value)),
             (Datum::Double(value), _) => self.push_double(*value),
             (Datum::Decimal(digits), _) if self.data_type.is_integer() => {
                 self.push_str(&input::parse_decimal128(digits, 38, 0)?.to_string())
             }
             (Datum::Decimal(digits), _) => self.push_number(digits),
-            (Datum::Uuid(bytes), ValueBuffer::Uuid(_) | ValueBuffer::Binary(_)) => self.push_bytes(bytes),
-            (Datum::Uuid(_), _) => Err(self.mismatch(datum)),
-            (Datum::Date(_) | Datum::Time(..) | Datum::Timestamp(..) | Datum::Duration(..) | Datum::Interval(_), _) => {
-                self.push_temporal(datum)
+            (Datum::Uuid(bytes), ValueBuffer::Uuid(_) | ValueBuffer::Binary(_)) => {
+                self.push_bytes(bytes)
             }
+            (Datum::Uuid(_), _) => Err(self.mismatch(datum)),
+            (
+                Datum::Date(_)
+                | Datum::Time(..)
+                | Datum::Timestamp(..)
+                | Datum::Duration(..)
+                | Datum::Interval(_),
+                _,
+            ) => self.push_temporal(datum),
         }
     }
 
     /// Appends NULL, if the column allows it.
     pub fn push_null(&mut self) -> Result<()> {
         if self.is_required {
-            let message = format!("null value in column \"{}\" violates not-null constraint", self.name);
+            let message =
+                format!("null value in column \"{}\" violates not-null constraint", self.name);
             return Err(Error::user(SqlState::NOT_NULL_VIOLATION, message));
         }
         self.push_blank();
@@ -163,7 +181,11 @@ impl DatumColumn {
     #[inline]
     pub fn push_text(&mut self, text: &[u8]) -> Result<()> {
         match &mut self.values {
-            ValueBuffer::Text(values) if self.length.is_none() && self.declared.is_none() && is_plain_ascii(text) => values.push(text)?,
+            ValueBuffer::Text(values)
+                if self.length.is_none() && self.declared.is_none() && is_plain_ascii(text) =>
+            {
+                values.push(text)?
+            }
             ValueBuffer::Binary(values) if !text.contains(&b'\\') => values.push(text)?,
             _ => return self.push_common(text).unwrap_or_else(|| self.push_parsed(utf8(text)?)),
         }
@@ -174,8 +196,12 @@ impl DatumColumn {
     #[inline]
     pub(crate) fn push_str(&mut self, text: &str) -> Result<()> {
         match &mut self.values {
-            ValueBuffer::Text(values) if self.length.is_none() && self.declared.is_none() => values.push(text.as_bytes())?,
-            _ => return self.push_common(text.as_bytes()).unwrap_or_else(|| self.push_parsed(text)),
+            ValueBuffer::Text(values) if self.length.is_none() && self.declared.is_none() => {
+                values.push(text.as_bytes())?
+            }
+            _ => {
+                return self.push_common(text.as_bytes()).unwrap_or_else(|| self.push_parsed(text));
+            }
         }
         self.pushed()
     }
@@ -184,12 +210,16 @@ impl DatumColumn {
     #[inline]
     fn push_common(&mut self, text: &[u8]) -> Option<Result<()>> {
         match &mut self.values {
-            ValueBuffer::Int16(_) | ValueBuffer::Int32(_) | ValueBuffer::Int64(_) => return Some(self.push_integer(fast::integer(text)?)),
+            ValueBuffer::Int16(_) | ValueBuffer::Int32(_) | ValueBuffer::Int64(_) => {
+                return Some(self.push_integer(fast::integer(text)?));
+            }
             ValueBuffer::Timestamp(_, _, has_zone) => {
                 let micros = fast::timestamp(text, *has_zone)?;
                 return Some(self.push_micros(micros));
             }
-            ValueBuffer::Decimal(values, precision, scale) => values.push(fast::decimal(text, *precision, *scale)?),
+            ValueBuffer::Decimal(values, precision, scale) => {
+                values.push(fast::decimal(text, *precision, *scale)?)
+            }
             ValueBuffer::Date(values) => values.push(fast::date(text)?),
             _ => return None,
         }
@@ -207,25 +237,45 @@ impl DatumColumn {
             ValueBuffer::Int16(values) => values.push(input::parse_int(of, text)?),
             ValueBuffer::Int32(values) => values.push(input::parse_int(of, text)?),
             ValueBuffer::Int64(values) => values.push(input::parse_int(of, text)?),
-            ValueBuffer::Float32(_) | ValueBuffer::Float64(_) => return self.push_double(input::parse_float(of, text)?),
-            ValueBuffer::Decimal(values, precision, scale) => values.push(input::parse_decimal_or_nan(text, *precision, *scale)?),
+            ValueBuffer::Float32(_) | ValueBuffer::Float64(_) => {
+                return self.push_double(input::parse_float(of, text)?);
+            }
+            ValueBuffer::Decimal(values, precision, scale) => {
+                values.push(input::parse_decimal_or_nan(text, *precision, *scale)?)
+            }
             ValueBuffer::Numeric(values, None) => values.push(&Numeric::parse(text)?),
-            ValueBuffer::Numeric(values, Some((precision, scale))) => values.push(&Numeric::parse(text)?.fit(*precision, *scale)?),
-            ValueBuffer::WideDecimal(values, precision, scale) => values.push(input::parse_decimal256(text, *precision, *scale)?),
+            ValueBuffer::Numeric(values, Some((precision, scale))) => {
+                values.push(&Numeric::parse(text)?.fit(*precision, *scale)?)
+            }
+            ValueBuffer::WideDecimal(values, precision, scale) => {
+                values.push(input::parse_decimal256(text, *precision, *scale)?)
+            }
             ValueBuffer::Text(values) => {
-                let is_unknown =
-                    |of: &&Arc<DeclaredType>| of.labels.as_ref().is_some_and(|labels| labels.iter().all(|label| label != text));
+                let is_unknown = |of: &&Arc<DeclaredType>| {
+                    of.labels
+                        .as_ref()
+                        .is_some_and(|labels| labels.iter().all(|label| label != text))
+                };
                 if let Some(of) = self.declared.as_ref().filter(is_unknown) {
-                    return Err(Error::user(SqlState::INVALID_TEXT, format!("invalid input value for enum {}: \"{text}\"", of.name)));
+                    return Err(Error::user(
+                        SqlState::INVALID_TEXT,
+                        format!("invalid input value for enum {}: \"{text}\"", of.name),
+                    ));
                 }
                 values.push(self.length.map_or(Ok(text), |length| length.fit(text))?.as_bytes())?;
             }
             ValueBuffer::Binary(values) => values.push(&input::parse_bytes(text)?)?,
             ValueBuffer::Json(values) => values.push(&json::parse(text)?)?,
-            ValueBuffer::JsonText(values) => json::scan::validate(text).and_then(|()| values.push(text.as_bytes()))?,
+            ValueBuffer::JsonText(values) => {
+                json::scan::validate(text).and_then(|()| values.push(text.as_bytes()))?
+            }
             ValueBuffer::TimeTz(values) => {
                 let mut time = parse_timetz(text, 0)?;
-                time.micros = round_micros(time.micros, self.declared.as_ref().and_then(|of| of.precision).unwrap_or(6).into(), 0);
+                time.micros = round_micros(
+                    time.micros,
+                    self.declared.as_ref().and_then(|of| of.precision).unwrap_or(6).into(),
+                    0,
+                );
                 values.push(time.encode());
             }
             ValueBuffer::Uuid(values) => values.push(input::parse_uuid(text)?),
@@ -238,7 +288,9 @@ impl DatumColumn {
             }
             ValueBuffer::Interval(values) => values.push(parse_interval(of, text)?),
             ValueBuffer::List(..) | ValueBuffer::Struct(_) => return self.push_nested_text(text),
-            ValueBuffer::Vector(_) => return self.push_vector(&vector::precision(&self.data_type).parse(text)?),
+            ValueBuffer::Vector(_) => {
+                return self.push_vector(&vector::precision(&self.data_type).parse(text)?);
+            }
             ValueBuffer::Other(values) => {
                 input::parse_column(of, &[Some(text)])?;
                 values.push(Some(text.to_owned()));
@@ -253,7 +305,9 @@ impl DatumColumn {
             .iter()
             .filter_map(|declared| declared.dimensions)
             .try_for_each(|length| vector::check_length(elements, length.into()))?;
-        let ValueBuffer::Vector(values) = &mut self.values else { return Err(Error::internal("a vector for a column of another type")) };
+        let ValueBuffer::Vector(values) = &mut self.values else {
+            return Err(Error::internal("a vector for a column of another type"));
+        };
         values.push(Some(elements));
         self.pushed()
     }
@@ -269,7 +323,9 @@ impl DatumColumn {
     }
 
     fn push_boolean(&mut self, value: bool) -> Result<()> {
-        let ValueBuffer::Boolean(values) = &mut self.values else { return Err(self.mismatch(&Datum::Boolean(value))) };
+        let ValueBuffer::Boolean(values) = &mut self.values else {
+            return Err(self.mismatch(&Datum::Boolean(value)));
+        };
         values.append(value);
         self.pushed()
     }
@@ -282,7 +338,9 @@ impl DatumColumn {
             ValueBuffer::Int64(values) => values.push(value),
             ValueBuffer::Int32(values) => values.push(i32::try_from(value).map_err(too_large)?),
             ValueBuffer::Int16(values) => values.push(i16::try_from(value).map_err(too_large)?),
-            ValueBuffer::Timestamp(..) => return self.push_micros(TickUnit::of_size(value).timestamp(value)?),
+            ValueBuffer::Timestamp(..) => {
+                return self.push_micros(TickUnit::of_size(value).timestamp(value)?);
+            }
             _ => return self.push_other_integer(value),
         }
         self.pushed()
@@ -291,14 +349,19 @@ impl DatumColumn {
     fn push_other_integer(&mut self, value: i64) -> Result<()> {
         match &self.values {
             ValueBuffer::Float32(_) | ValueBuffer::Float64(_) => self.push_double(value as f64),
-            ValueBuffer::Date(_) if value.unsigned_abs() < DAYS_BELOW => self.push_temporal(&Datum::Date(value)),
+            ValueBuffer::Date(_) if value.unsigned_abs() < DAYS_BELOW => {
+                self.push_temporal(&Datum::Date(value))
+            }
             // 20240229, as INSERT reads it.
             ValueBuffer::Date(_)
-                if (10_000_101..=99_991_231).contains(&value) && parse_date(&self.data_type, &value.to_string()).is_ok() =>
+                if (10_000_101..=99_991_231).contains(&value)
+                    && parse_date(&self.data_type, &value.to_string()).is_ok() =>
             {
                 self.push_parsed(&value.to_string())
             }
-            ValueBuffer::Date(_) => self.push_temporal(&Datum::Timestamp(value, TickUnit::of_size(value), true)),
+            ValueBuffer::Date(_) => {
+                self.push_temporal(&Datum::Timestamp(value, TickUnit::of_size(value), true))
+            }
             ValueBuffer::Time(_) => self.push_temporal(&Datum::Time(value, TickUnit::Seconds)),
             ValueBuffer::Binary(_) => Err(self.mismatch(&Datum::Integer(value))),
             _ => self.push_str(&value.to_string()),
@@ -314,11 +377,13 @@ impl DatumColumn {
             | ValueBuffer::Int64(_)
             | ValueBuffer::Date(_)
             | ValueBuffer::Time(_)
-            | ValueBuffer::Timestamp(..) => match fast::integer(text.as_bytes()).or_else(|| whole(text)) {
-                Some(value) => self.push_integer(value),
-                None if self.data_type.is_integer() => self.push_parsed(text),
-                None => self.push_fractional_time(text),
-            },
+            | ValueBuffer::Timestamp(..) => {
+                match fast::integer(text.as_bytes()).or_else(|| whole(text)) {
+                    Some(value) => self.push_integer(value),
+                    None if self.data_type.is_integer() => self.push_parsed(text),
+                    None => self.push_fractional_time(text),
+                }
+            }
             ValueBuffer::Binary(_) => Err(self.mismatch(&Datum::Number(text))),
             _ => self.push_str(text),
         }
@@ -327,7 +392,11 @@ impl DatumColumn {
     /// Unix time with a fraction, such as `1709212455.5`.
     fn push_fractional_time(&mut self, text: &str) -> Result<()> {
         let too_large = || out_of_range(&self.data_type, text);
-        let scaled = |digits: i8| input::parse_decimal128(text, 38, digits).ok().and_then(|value| i64::try_from(value).ok());
+        let scaled = |digits: i8| {
+            input::parse_decimal128(text, 38, digits)
+                .ok()
+                .and_then(|value| i64::try_from(value).ok())
+        };
         let digits = match TickUnit::of_size(scaled(0).ok_or_else(too_large)?) {
             TickUnit::Seconds => 6,
             TickUnit::Millis => 3,
@@ -336,7 +405,11 @@ impl DatumColumn {
         };
         let micros = scaled(digits).ok_or_else(too_large)?;
         let is_time = matches!(self.values, ValueBuffer::Time(_));
-        self.push_temporal(&if is_time { Datum::Time(micros, TickUnit::Micros) } else { Datum::Timestamp(micros, TickUnit::Micros, true) })
+        self.push_temporal(&if is_time {
+            Datum::Time(micros, TickUnit::Micros)
+        } else {
+            Datum::Timestamp(micros, TickUnit::Micros, true)
+        })
     }
 
     fn push_double(&mut self, value: f64) -> Result<()> {
@@ -344,8 +417,12 @@ impl DatumColumn {
         let value = if value.is_nan() { f64::NAN } else { value + 0.0 };
         match &mut self.values {
             ValueBuffer::Float64(values) => values.push(value),
-            ValueBuffer::Float32(values) if (value as f32).is_finite() == value.is_finite() => values.push(value as f32 + 0.0),
-            ValueBuffer::Float32(_) => return Err(out_of_range(&self.data_type, &format!("{value:e}"))),
+            ValueBuffer::Float32(values) if (value as f32).is_finite() == value.is_finite() => {
+                values.push(value as f32 + 0.0)
+            }
+            ValueBuffer::Float32(_) => {
+                return Err(out_of_range(&self.data_type, &format!("{value:e}")));
+            }
             // Rounded as an assignment cast does.
             ValueBuffer::Int16(_) | ValueBuffer::Int32(_) | ValueBuffer::Int64(_) => {
                 return self.push_str(&format!("{:.0}", value.round_ties_even() + 0.0));
@@ -359,11 +436,14 @@ impl DatumColumn {
     #[inline]
     fn push_micros(&mut self, micros: i64) -> Result<()> {
         let digits = self.precision();
-        let rounded = |origin: i64| digits.map_or(micros, |digits| round_micros(micros, digits.into(), origin));
+        let rounded = |origin: i64| {
+            digits.map_or(micros, |digits| round_micros(micros, digits.into(), origin))
+        };
         match &mut self.values {
-            ValueBuffer::Timestamp(values, unit, _) => {
-                values.push(of_micros(rounded(POSTGRES_EPOCH), *unit).ok_or_else(|| time_out_of_range(micros))?)
-            }
+            ValueBuffer::Timestamp(values, unit, _) => values.push(
+                of_micros(rounded(POSTGRES_EPOCH), *unit)
+                    .ok_or_else(|| time_out_of_range(micros))?,
+            ),
             ValueBuffer::Time(values) => values.push(rounded(0)),
             _ => return Err(Error::internal("a time for a column of another type")),
         }
@@ -373,12 +453,16 @@ impl DatumColumn {
     /// Appends a date, time or interval. A number column takes the count as it is.
     pub(crate) fn push_temporal(&mut self, datum: &Datum<'_>) -> Result<()> {
         match (datum, &mut self.values) {
-            (Datum::Timestamp(value, ticks, _), ValueBuffer::Timestamp(..)) => return self.push_micros(ticks.timestamp(*value)?),
-            (Datum::Timestamp(value, ticks, _), ValueBuffer::Date(values)) => values.push(match ticks.timestamp(*value)? {
-                i64::MAX => i32::MAX,
-                i64::MIN => i32::MIN,
-                micros => date(micros.div_euclid(MICROS_PER_DAY))?,
-            }),
+            (Datum::Timestamp(value, ticks, _), ValueBuffer::Timestamp(..)) => {
+                return self.push_micros(ticks.timestamp(*value)?);
+            }
+            (Datum::Timestamp(value, ticks, _), ValueBuffer::Date(values)) => {
+                values.push(match ticks.timestamp(*value)? {
+                    i64::MAX => i32::MAX,
+                    i64::MIN => i32::MIN,
+                    micros => date(micros.div_euclid(MICROS_PER_DAY))?,
+                })
+            }
             (Datum::Timestamp(value, ticks, _), ValueBuffer::Time(_)) => {
                 return self.push_micros(ticks.micros(*value)?.rem_euclid(MICROS_PER_DAY));
             }
@@ -387,21 +471,34 @@ impl DatumColumn {
                 return self.push_micros(match date(*days)? {
                     i32::MAX => i64::MAX,
                     i32::MIN => i64::MIN,
-                    _ => days.checked_mul(MICROS_PER_DAY).ok_or_else(|| time_out_of_range(*days))?,
+                    _ => {
+                        days.checked_mul(MICROS_PER_DAY).ok_or_else(|| time_out_of_range(*days))?
+                    }
                 });
             }
-            (Datum::Time(value, ticks) | Datum::Duration(value, ticks, _), ValueBuffer::Time(_)) => {
+            (
+                Datum::Time(value, ticks) | Datum::Duration(value, ticks, _),
+                ValueBuffer::Time(_),
+            ) => {
                 return self.push_micros(ticks.time(*value)?);
             }
-            (Datum::Time(value, ticks), ValueBuffer::Interval(values)) => values.push(ticks.interval(*value, false)?),
-            (Datum::Duration(value, ticks, with_days), ValueBuffer::Interval(values)) => values.push(ticks.interval(*value, *with_days)?),
+            (Datum::Time(value, ticks), ValueBuffer::Interval(values)) => {
+                values.push(ticks.interval(*value, false)?)
+            }
+            (Datum::Duration(value, ticks, with_days), ValueBuffer::Interval(values)) => {
+                values.push(ticks.interval(*value, *with_days)?)
+            }
             (Datum::Interval(value), ValueBuffer::Interval(values)) => {
                 let nanoseconds = TickUnit::Nanos.micros(value.nanoseconds)?.saturating_mul(1000);
                 values.push(IntervalMonthDayNano { nanoseconds, ..*value });
             }
-            (Datum::Date(count) | Datum::Time(count, _) | Datum::Timestamp(count, ..) | Datum::Duration(count, ..), _)
-                if self.data_type.is_number() =>
-            {
+            (
+                Datum::Date(count)
+                | Datum::Time(count, _)
+                | Datum::Timestamp(count, ..)
+                | Datum::Duration(count, ..),
+                _,
+            ) if self.data_type.is_number() => {
                 return self.push_integer(*count);
             }
             _ => return Err(self.mismatch(datum)),
@@ -435,9 +532,17 @@ fn is_plain_ascii(text: &[u8]) -> bool {
 
 /// The value of a number such as `6.0` or `1e2`, if it is whole.
 pub(super) fn whole(text: &str) -> Option<i64> {
-    let (mantissa, exponent) = text.split_once(['e', 'E']).map_or(Some((text, 0)), |(m, e)| Some((m, e.parse::<i32>().ok()?)))?;
-    let (integer, fraction) = mantissa.trim_start_matches('-').split_once('.').unwrap_or((mantissa.trim_start_matches('-'), ""));
+    let (mantissa, exponent) = text
+        .split_once(['e', 'E'])
+        .map_or(Some((text, 0)), |(m, e)| Some((m, e.parse::<i32>().ok()?)))?;
+    let (integer, fraction) = mantissa
+        .trim_start_matches('-')
+        .split_once('.')
+        .unwrap_or((mantissa.trim_start_matches('-'), ""));
     let point = (integer.len() as i64 + i64::from(exponent)).max(0) as usize;
     let is_whole = integer.bytes().chain(fraction.bytes()).skip(point).all(|digit| digit == b'0');
-    input::parse_decimal128(text, 19, 0).ok().filter(|_| is_whole).and_then(|value| i64::try_from(value).ok())
+    input::parse_decimal128(text, 19, 0)
+        .ok()
+        .filter(|_| is_whole)
+        .and_then(|value| i64::try_from(value).ok())
 }

@@ -50,7 +50,10 @@ impl ColumnSlot {
         if self.unused.is_empty() {
             let values = default(DEFAULT_ROWS)?;
             let texts = TextColumn::new(values.as_ref());
-            self.unused = (0..values.len()).rev().map(|row| values.is_valid(row).then(|| texts.text(row))).collect();
+            self.unused = (0..values.len())
+                .rev()
+                .map(|row| values.is_valid(row).then(|| texts.text(row)))
+                .collect();
         }
         self.column.push(&self.unused.pop().flatten().as_deref().map_or(Datum::Null, Datum::text))
     }
@@ -97,7 +100,9 @@ impl RowBatchBuilder {
     pub fn of_source(spec: &ConnectorSpec, defaults: &ColumnDefaults, metadata: &[usize]) -> Self {
         let mut columns = RowBatchBuilder::new(&spec.columns, defaults);
         spec.key.iter().for_each(|at| columns.slots[*at].is_key = true);
-        spec.keepable_columns().enumerate().for_each(|(bit, (at, _))| columns.slots[at].kept_bit = 1 << bit);
+        spec.keepable_columns()
+            .enumerate()
+            .for_each(|(bit, (at, _))| columns.slots[at].kept_bit = 1 << bit);
         metadata.iter().for_each(|at| columns.names[*at] = None);
         columns
     }
@@ -114,7 +119,10 @@ impl RowBatchBuilder {
 
     /// Appends the row that `fill` sets, or nothing if it fails. Unset columns get their default.
     #[inline]
-    pub fn append<E: From<RecordError>>(&mut self, fill: impl FnOnce(&mut RowBuilder<'_>) -> Result<(), E>) -> Result<(), E> {
+    pub fn append<E: From<RecordError>>(
+        &mut self,
+        fill: impl FnOnce(&mut RowBuilder<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         watchdog::safepoint();
         let RowBatchBuilder { slots, names, has_paths, rows, sample, .. } = self;
         let mut row = RowBuilder {
@@ -173,7 +181,10 @@ impl RowBatchBuilder {
 
     /// Whether the last two rows have the same key.
     pub(crate) fn repeats_key(&self) -> bool {
-        self.slots.iter().filter(|slot| slot.is_key).all(|slot| slot.column.values.are_equal(self.rows - 2, self.rows - 1))
+        self.slots
+            .iter()
+            .filter(|slot| slot.is_key)
+            .all(|slot| slot.column.values.are_equal(self.rows - 2, self.rows - 1))
     }
 
     /// The rows as a batch; the columns are empty again.
@@ -183,13 +194,18 @@ impl RowBatchBuilder {
 
     /// The same with each row's [`action`], unless all are [`action::PUT`].
     pub fn finish_changes(&mut self) -> Result<(RecordBatch, Option<Vec<i64>>)> {
-        let options = RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut self.rows)));
+        let options =
+            RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut self.rows)));
         // Cached defaults such as `now()` must not go stale.
         self.slots.iter_mut().for_each(|slot| slot.unused.clear());
         let arrays = self
             .slots
             .iter_mut()
-            .map(|slot| slot.interval_fields.into_iter().try_fold(slot.column.finish()?, |values, fields| fields.truncate(&values)))
+            .map(|slot| {
+                slot.interval_fields
+                    .into_iter()
+                    .try_fold(slot.column.finish()?, |values, fields| fields.truncate(&values))
+            })
             .collect::<Result<Vec<_>>>()?;
         let actions = Some(std::mem::take(&mut self.actions)).filter(|actions| !actions.is_empty());
         Ok((RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?, actions))
@@ -246,11 +262,18 @@ impl<'a> RowBuilder<'a> {
         if self.names.get(hint).is_some_and(|known| known.as_deref() == Some(name)) {
             return Some((hint, true));
         }
-        let exact = self.names.iter().position(|known| known.as_deref() == Some(name)).map(|at| (at, true));
+        let exact =
+            self.names.iter().position(|known| known.as_deref() == Some(name)).map(|at| (at, true));
         exact.or_else(|| {
             // Hot path: reached for every unused field of every record.
             let is_ascii = name.is_ascii();
-            let is_same = |known: &String| if is_ascii { known.eq_ignore_ascii_case(name) } else { is_same_folded(name, known) };
+            let is_same = |known: &String| {
+                if is_ascii {
+                    known.eq_ignore_ascii_case(name)
+                } else {
+                    is_same_folded(name, known)
+                }
+            };
             Some((self.names.iter().position(|known| known.as_ref().is_some_and(is_same))?, false))
         })
     }
@@ -267,7 +290,11 @@ impl<'a> RowBuilder<'a> {
 
     /// Records the fields of the record's schema.
     #[inline]
-    pub(crate) fn note_schema<'f>(&mut self, fields: impl Iterator<Item = &'f str>, binding: &FieldMapping) {
+    pub(crate) fn note_schema<'f>(
+        &mut self,
+        fields: impl Iterator<Item = &'f str>,
+        binding: &FieldMapping,
+    ) {
         if self.only_key || !self.sample.is_due() {
             return;
         }
@@ -275,13 +302,19 @@ impl<'a> RowBuilder<'a> {
             if uses.is_empty() {
                 self.sample.note_unused(name);
             }
-            uses.iter().filter(|one| one.path.is_empty()).for_each(|one| self.slots[one.column].is_declared = true);
+            uses.iter()
+                .filter(|one| one.path.is_empty())
+                .for_each(|one| self.slots[one.column].is_declared = true);
         }
     }
 
     /// Sets a column through one of [`DatumColumn`]'s methods.
     #[inline]
-    pub(crate) fn set_by(&mut self, at: usize, push: impl FnOnce(&mut DatumColumn) -> Result<()>) -> Result<(), RecordError> {
+    pub(crate) fn set_by(
+        &mut self,
+        at: usize,
+        push: impl FnOnce(&mut DatumColumn) -> Result<()>,
+    ) -> Result<(), RecordError> {
         let column = &mut self.slots[at].column;
         if column.len() > self.index {
             column.truncate(self.index);
@@ -314,7 +347,9 @@ impl<'a> RowBuilder<'a> {
             }
             if path.is_empty() || self.is_placeholder(datum) {
                 self.set(*column, datum)?;
-            } else if let Some(below) = datum.at(path).map_err(|error| self.column(*column).problem(error))? {
+            } else if let Some(below) =
+                datum.at(path).map_err(|error| self.column(*column).problem(error))?
+            {
                 self.set(*column, &below)?;
             }
         }
@@ -328,7 +363,10 @@ impl<'a> RowBuilder<'a> {
         self.action = action::keeping(action::kept(self.action) | bit);
         self.set_by(at, |column| {
             if bit == 0 {
-                let error = Error::user(SqlState::DATA_EXCEPTION, "the change event leaves out the value, and this column cannot keep it");
+                let error = Error::user(
+                    SqlState::DATA_EXCEPTION,
+                    "the change event leaves out the value, and this column cannot keep it",
+                );
                 return Err(error.with_hint("Set REPLICA IDENTITY FULL on the source table."));
             }
             column.push_blank();
@@ -404,7 +442,8 @@ impl<'a> RowBuilder<'a> {
 
     /// Whether a record may fill no column: the message key has all that is needed.
     pub(crate) fn is_all_key(&self) -> bool {
-        self.only_key || self.slots.iter().zip(self.names).all(|(slot, name)| slot.is_key || name.is_none())
+        self.only_key
+            || self.slots.iter().zip(self.names).all(|(slot, name)| slot.is_key || name.is_none())
     }
 
     #[inline]
@@ -412,7 +451,9 @@ impl<'a> RowBuilder<'a> {
         self.sample.records += u64::from(!matches!(self.action, action::DELETE | action::TRUNCATE));
         for slot in self.slots.iter_mut().filter(|slot| slot.column.len() == self.index) {
             match self.action {
-                action::DELETE if slot.is_key => slot.column.push_null().map_err(|error| slot.column.problem(error))?,
+                action::DELETE if slot.is_key => {
+                    slot.column.push_null().map_err(|error| slot.column.problem(error))?
+                }
                 action::DELETE | action::TRUNCATE => slot.column.push_blank(),
                 _ => slot.push_default().map_err(|error| slot.column.problem(error))?,
             }

@@ -2,8 +2,8 @@
 
 use super::match_name;
 use arrow::array::{
-    ArrayRef, BinaryArray, Date32Array, FixedSizeBinaryArray, Float32Array, Float64Array, IntervalMonthDayNanoArray,
-    Time64MicrosecondArray, TimestampMicrosecondArray,
+    ArrayRef, BinaryArray, Date32Array, FixedSizeBinaryArray, Float32Array, Float64Array,
+    IntervalMonthDayNanoArray, Time64MicrosecondArray, TimestampMicrosecondArray,
 };
 use arrow::datatypes::IntervalMonthDayNano;
 use eddyline_types::json::scan::{JsonScanner, RawJson, unescape};
@@ -106,7 +106,9 @@ impl TickUnit {
                 let (whole, rest) = (value.div_euclid(1000), value.rem_euclid(1000));
                 Ok(whole + i64::from(rest > 500 || rest == 500 && whole % 2 != 0))
             }
-            TickUnit::Seconds | TickUnit::Millis => value.checked_mul(self.nanos() / 1000).ok_or_else(|| out_of_range(value)),
+            TickUnit::Seconds | TickUnit::Millis => {
+                value.checked_mul(self.nanos() / 1000).ok_or_else(|| out_of_range(value))
+            }
         }
     }
 
@@ -122,7 +124,9 @@ impl TickUnit {
 
     /// A time of day in microseconds.
     pub fn time(self, value: i64) -> Result<i64> {
-        Some(self.micros(value)?).filter(|micros| (0..=MICROS_PER_DAY).contains(micros)).ok_or_else(|| out_of_range(value))
+        Some(self.micros(value)?)
+            .filter(|micros| (0..=MICROS_PER_DAY).contains(micros))
+            .ok_or_else(|| out_of_range(value))
     }
 
     /// Elapsed time as an interval. It has days if they are wanted, or if its hours would overflow.
@@ -131,31 +135,47 @@ impl TickUnit {
         Ok(match micros.checked_mul(1000).filter(|_| !with_days) {
             Some(nanos) => IntervalMonthDayNano::new(0, 0, nanos),
             // The day count of any 64-bit microsecond value fits in 32 bits.
-            None => IntervalMonthDayNano::new(0, (micros / MICROS_PER_DAY) as i32, micros % MICROS_PER_DAY * 1000),
+            None => IntervalMonthDayNano::new(
+                0,
+                (micros / MICROS_PER_DAY) as i32,
+                micros % MICROS_PER_DAY * 1000,
+            ),
         })
     }
 }
 
 /// Days within PostgreSQL's range.
 pub(crate) fn date(days: i64) -> Result<i32> {
-    let is_valid = |day: &i32| (FIRST_DAY..=LAST_DAY).contains(&days) || matches!(*day, i32::MIN | i32::MAX);
+    let is_valid =
+        |day: &i32| (FIRST_DAY..=LAST_DAY).contains(&days) || matches!(*day, i32::MIN | i32::MAX);
     i32::try_from(days).ok().filter(is_valid).ok_or_else(|| out_of_range(days))
 }
 
 pub(crate) fn out_of_range(value: i64) -> Error {
-    Error::user(SqlState::DATETIME_OVERFLOW, format!("date/time field value out of range: \"{value}\""))
+    Error::user(
+        SqlState::DATETIME_OVERFLOW,
+        format!("date/time field value out of range: \"{value}\""),
+    )
 }
 
 /// Validates bytes as UTF-8 without NUL.
 #[inline]
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
-    std::str::from_utf8(bytes).ok().filter(|_| memchr::memchr(0, bytes).is_none()).ok_or_else(|| not_text(bytes))
+    std::str::from_utf8(bytes)
+        .ok()
+        .filter(|_| memchr::memchr(0, bytes).is_none())
+        .ok_or_else(|| not_text(bytes))
 }
 
 #[cold]
 fn not_text(bytes: &[u8]) -> Error {
-    let at = std::str::from_utf8(bytes).map_or_else(|e| e.valid_up_to(), |text| text.find('\0').unwrap_or(0));
-    let message = format!("invalid byte sequence for encoding \"UTF8\": 0x{:02x} in \"{}\"", bytes[at], super::shown(bytes));
+    let at = std::str::from_utf8(bytes)
+        .map_or_else(|e| e.valid_up_to(), |text| text.find('\0').unwrap_or(0));
+    let message = format!(
+        "invalid byte sequence for encoding \"UTF8\": 0x{:02x} in \"{}\"",
+        bytes[at],
+        super::shown(bytes)
+    );
     Error::user(SqlState("22021"), message)
 }
 
@@ -174,7 +194,12 @@ impl<'a> Datum<'a> {
             RawJson::Number(raw) => Datum::Number(raw),
             RawJson::Text(raw, false) => Datum::Quoted(Cow::Borrowed(raw)),
             RawJson::Text(raw, true) => {
-                let error = || Error::user(SqlState("22P05"), "text cannot hold \\u0000 or half of a surrogate pair");
+                let error = || {
+                    Error::user(
+                        SqlState("22P05"),
+                        "text cannot hold \\u0000 or half of a surrogate pair",
+                    )
+                };
                 Datum::Quoted(Cow::Owned(unescape(raw).ok_or_else(error)?))
             }
             RawJson::Array(raw) | RawJson::Object(raw) => Datum::Json(raw),
@@ -195,11 +220,16 @@ impl<'a> Datum<'a> {
         let mut scanner = JsonScanner::new(raw);
         if raw.starts_with('{') {
             let mut fields = Vec::new();
-            scanner.each_field(|e| e, |key, value, _| Datum::of_json(value).map(|value| fields.push((key, value))))?;
+            scanner.each_field(
+                |e| e,
+                |key, value, _| Datum::of_json(value).map(|value| fields.push((key, value))),
+            )?;
             return Ok(Datum::Record(fields));
         }
         let mut items = Vec::new();
-        crate::json::each_item(&mut scanner, |value, _| Datum::of_json(value).map(|value| items.push(value)))?;
+        crate::json::each_item(&mut scanner, |value, _| {
+            Datum::of_json(value).map(|value| items.push(value))
+        })?;
         Ok(Datum::List(items))
     }
 
@@ -225,8 +255,14 @@ impl<'a> Datum<'a> {
         match self {
             Datum::Null => "NULL",
             Datum::Boolean(_) => "a boolean",
-            Datum::Integer(_) | Datum::Real(_) | Datum::Double(_) | Datum::Number(_) | Datum::Decimal(_) => "a number",
-            Datum::Text(_) | Datum::Quoted(_) | Datum::Document(_) | Datum::Symbol(..) => "a string",
+            Datum::Integer(_)
+            | Datum::Real(_)
+            | Datum::Double(_)
+            | Datum::Number(_)
+            | Datum::Decimal(_) => "a number",
+            Datum::Text(_) | Datum::Quoted(_) | Datum::Document(_) | Datum::Symbol(..) => {
+                "a string"
+            }
             Datum::Bytes(_) => "a byte string",
             Datum::Uuid(_) => "a UUID",
             Datum::Date(_) => "a date",
@@ -245,21 +281,32 @@ impl<'a> Datum<'a> {
             Datum::Null => return Ok("NULL".into()),
             Datum::Boolean(value) => return Ok(if *value { "true" } else { "false" }.into()),
             Datum::Integer(value) => return Ok(value.to_string().into()),
-            Datum::Number(text) | Datum::Json(text) | Datum::Symbol(text, _) => return Ok(Cow::Borrowed(text)),
+            Datum::Number(text) | Datum::Json(text) | Datum::Symbol(text, _) => {
+                return Ok(Cow::Borrowed(text));
+            }
             Datum::Decimal(text) => return Ok(text.into()),
             Datum::Quoted(text) => return Ok(Cow::Borrowed(text)),
             Datum::Text(bytes) | Datum::Document(bytes) => return utf8(bytes).map(Cow::Borrowed),
-            Datum::List(_) | Datum::Record(_) => return super::document::text(self).map(Cow::Owned),
+            Datum::List(_) | Datum::Record(_) => {
+                return super::document::text(self).map(Cow::Owned);
+            }
             Datum::Real(value) => Arc::new(Float32Array::from(vec![*value])),
             Datum::Double(value) => Arc::new(Float64Array::from(vec![*value])),
             Datum::Bytes(bytes) => Arc::new(BinaryArray::from(vec![bytes.as_ref()])),
-            Datum::Uuid(bytes) => Arc::new(FixedSizeBinaryArray::try_from_iter([bytes].into_iter())?),
-            Datum::Date(days) => Arc::new(Date32Array::from(vec![date(*days)?])),
-            Datum::Time(value, ticks) => Arc::new(Time64MicrosecondArray::from(vec![ticks.time(*value)?])),
-            Datum::Timestamp(value, ticks, is_utc) => {
-                Arc::new(TimestampMicrosecondArray::from(vec![ticks.timestamp(*value)?]).with_timezone_opt(is_utc.then_some("UTC")))
+            Datum::Uuid(bytes) => {
+                Arc::new(FixedSizeBinaryArray::try_from_iter([bytes].into_iter())?)
             }
-            Datum::Duration(value, ticks, days) => Arc::new(IntervalMonthDayNanoArray::from(vec![ticks.interval(*value, *days)?])),
+            Datum::Date(days) => Arc::new(Date32Array::from(vec![date(*days)?])),
+            Datum::Time(value, ticks) => {
+                Arc::new(Time64MicrosecondArray::from(vec![ticks.time(*value)?]))
+            }
+            Datum::Timestamp(value, ticks, is_utc) => Arc::new(
+                TimestampMicrosecondArray::from(vec![ticks.timestamp(*value)?])
+                    .with_timezone_opt(is_utc.then_some("UTC")),
+            ),
+            Datum::Duration(value, ticks, days) => {
+                Arc::new(IntervalMonthDayNanoArray::from(vec![ticks.interval(*value, *days)?]))
+            }
             Datum::Interval(value) => Arc::new(IntervalMonthDayNanoArray::from(vec![*value])),
         };
         Ok(TextColumn::new(array.as_ref()).text(0).into())
@@ -287,14 +334,20 @@ impl<'a> Datum<'a> {
 
     /// The nearest float, if it is a number that does not overflow.
     pub fn to_real(&self) -> Option<f32> {
-        self.to_double().filter(|value| (*value as f32).is_finite() == value.is_finite()).map(|value| value as f32)
+        self.to_double()
+            .filter(|value| (*value as f32).is_finite() == value.is_finite())
+            .map(|value| value as f32)
     }
 
     /// The error for a value that cannot be converted to a type.
     #[cold]
     pub fn mismatch(&self, type_name: &str) -> Error {
         let text = self.to_text().unwrap_or_default();
-        let message = format!("{} is not a valid value of type {type_name}: \"{}\"", self.kind(), super::shown(text.as_bytes()));
+        let message = format!(
+            "{} is not a valid value of type {type_name}: \"{}\"",
+            self.kind(),
+            super::shown(text.as_bytes())
+        );
         Error::user(SqlState::INVALID_TEXT, message)
     }
 }

@@ -54,6 +54,9 @@ fn is_bare(datum: &Datum<'_>) -> bool {
         Datum::Real(value) => value.is_finite(),
         Datum::Double(value) => value.is_finite(),
         Datum::Decimal(digits) => digits.ends_with(|c: char| c.is_ascii_digit()),
-        other => matches!(other, Datum::Boolean(_) | Datum::Integer(_) | Datum::Number(_) | Datum::Json(_)),
+        other => matches!(
+            other,
+            Datum::Boolean(_) | Datum::Integer(_) | Datum::Number(_) | Datum::Json(_)
+        ),
     }
 }

@@ -50,20 +50,26 @@ pub(super) fn decimal(text: &[u8], precision: u8, scale: i8) -> Option<i128> {
 pub(super) fn date(text: &[u8]) -> Option<i32> {
     let [_, _, _, _, b'-', _, _, b'-', _, _] = text else { return None };
     let year = digits(&text[..4]).filter(|year| *year > 0)?;
-    days_from_civil(year, digits(&text[5..7])? as u32, digits(&text[8..])? as u32).map(|days| days as i32)
+    days_from_civil(year, digits(&text[5..7])? as u32, digits(&text[8..])? as u32)
+        .map(|days| days as i32)
 }
 
 /// `2024-01-31T10:00:00.5+02:00`, with up to six decimals. The offset counts only if the type has a time zone.
 #[inline]
 pub(super) fn timestamp(text: &[u8], has_zone: bool) -> Option<i64> {
-    let (day, [b'T' | b' ', h1, h2, b':', m1, m2, b':', s1, s2, rest @ ..]) = text.split_at_checked(10)? else { return None };
+    let (day, [b'T' | b' ', h1, h2, b':', m1, m2, b':', s1, s2, rest @ ..]) =
+        text.split_at_checked(10)?
+    else {
+        return None;
+    };
     let (hour, minute, second) = (digits(&[*h1, *h2])?, digits(&[*m1, *m2])?, digits(&[*s1, *s2])?);
     if hour > 23 || minute > 59 || second > 59 {
         return None;
     }
     let (fraction, zone) = match rest {
         [b'.', rest @ ..] => {
-            let (decimals, zone) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
+            let (decimals, zone) =
+                rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
             (digits(decimals)? * [100_000, 10_000, 1000, 100, 10, 1].get(decimals.len() - 1)?, zone)
         }
         _ => (0, rest),
@@ -71,12 +77,19 @@ pub(super) fn timestamp(text: &[u8], has_zone: bool) -> Option<i64> {
     let (sign, hours, minutes) = match zone {
         [] | [b'Z'] => (b'+', 0, 0),
         [sign @ (b'+' | b'-'), _, _] => (*sign, digits(&zone[1..])?, 0),
-        [sign @ (b'+' | b'-'), _, _, b':', _, _] => (*sign, digits(&zone[1..3])?, digits(&zone[4..])?),
+        [sign @ (b'+' | b'-'), _, _, b':', _, _] => {
+            (*sign, digits(&zone[1..3])?, digits(&zone[4..])?)
+        }
         _ => return None,
     };
     if hours > 15 || minutes > 59 {
         return None;
     }
-    let east = if has_zone { (hours * 60 + minutes) * if sign == b'+' { 60 } else { -60 } } else { 0 };
-    Some(i64::from(date(day)?) * MICROS_PER_DAY + ((hour * 60 + minute) * 60 + second - east) * 1_000_000 + fraction)
+    let east =
+        if has_zone { (hours * 60 + minutes) * if sign == b'+' { 60 } else { -60 } } else { 0 };
+    Some(
+        i64::from(date(day)?) * MICROS_PER_DAY
+            + ((hour * 60 + minute) * 60 + second - east) * 1_000_000
+            + fraction,
+    )
 }

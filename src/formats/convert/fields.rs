@@ -11,8 +11,10 @@ pub fn column_name(heading: &str) -> String {
     const MAX_BYTES: usize = 63;
     // Combining accents, and the marks of South Asian scripts and kana, belong to their letters.
     let is_mark = |c: char| matches!(c, '\u{300}'..='\u{36f}' | '\u{900}'..='\u{e3a}' | '\u{e40}'..='\u{eff}' | '\u{3099}' | '\u{309a}');
-    let words: Vec<&str> =
-        heading.split(|c: char| !c.is_alphanumeric() && !is_mark(c) && c != '_').filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> = heading
+        .split(|c: char| !c.is_alphanumeric() && !is_mark(c) && c != '_')
+        .filter(|word| !word.is_empty())
+        .collect();
     let name = if words.is_empty() { heading.to_owned() } else { words.join("_").to_lowercase() };
     name[..name.floor_char_boundary(MAX_BYTES)].to_owned()
 }
@@ -23,7 +25,10 @@ pub(super) fn is_same_folded(a: &str, b: &str) -> bool {
 
 /// The field that a path starts with, and the rest of the path. A name may contain dots itself, so the longest one wins.
 pub(super) fn locate(path: &str, find: impl Fn(&str) -> Option<usize>) -> Option<(usize, &str)> {
-    let splits = path.rmatch_indices('.').map(|(dot, _)| (&path[..dot], &path[dot + 1..])).filter(|(_, rest)| !rest.is_empty());
+    let splits = path
+        .rmatch_indices('.')
+        .map(|(dot, _)| (&path[..dot], &path[dot + 1..]))
+        .filter(|(_, rest)| !rest.is_empty());
     std::iter::once((path, "")).chain(splits).find_map(|(name, rest)| Some((find(name)?, rest)))
 }
 
@@ -42,17 +47,34 @@ pub struct FieldMapping(pub Vec<Vec<FieldUse>>);
 
 impl FieldMapping {
     /// `columns` has no name for those that records do not fill. `aliases` are other names of fields.
-    pub fn new<S: AsRef<str>>(fields: &[S], aliases: &[(usize, &str)], columns: &[Option<String>]) -> Self {
+    pub fn new<S: AsRef<str>>(
+        fields: &[S],
+        aliases: &[(usize, &str)],
+        columns: &[Option<String>],
+    ) -> Self {
         let is_claimed = |field: &str| columns.iter().flatten().any(|name| name == field);
-        let headings = std::cell::LazyCell::new(|| Vec::from_iter(fields.iter().map(|field| column_name(field.as_ref()))));
+        let headings = std::cell::LazyCell::new(|| {
+            Vec::from_iter(fields.iter().map(|field| column_name(field.as_ref())))
+        });
         let find = |name: &str| {
             let exact = fields.iter().position(|field| field.as_ref() == name);
-            let folded = || fields.iter().position(|field| is_same_folded(field.as_ref(), name) && !is_claimed(field.as_ref()));
-            let heading = || headings.iter().zip(fields).position(|(heading, field)| heading == name && !is_claimed(field.as_ref()));
-            exact
-                .or_else(folded)
-                .or_else(heading)
-                .or_else(|| aliases.iter().find(|(_, alias)| is_same_folded(alias, name)).map(|(field, _)| *field))
+            let folded = || {
+                fields.iter().position(|field| {
+                    is_same_folded(field.as_ref(), name) && !is_claimed(field.as_ref())
+                })
+            };
+            let heading = || {
+                headings
+                    .iter()
+                    .zip(fields)
+                    .position(|(heading, field)| heading == name && !is_claimed(field.as_ref()))
+            };
+            exact.or_else(folded).or_else(heading).or_else(|| {
+                aliases
+                    .iter()
+                    .find(|(_, alias)| is_same_folded(alias, name))
+                    .map(|(field, _)| *field)
+            })
         };
         let mut uses = vec![Vec::new(); fields.len()];
         for (column, name) in columns.iter().enumerate() {
@@ -70,6 +92,8 @@ impl FieldMapping {
 
     /// The field that fills a column, and the path below it.
     pub fn source_of(&self, column: usize) -> Option<(usize, &str)> {
-        self.0.iter().enumerate().find_map(|(field, uses)| Some((field, uses.iter().find(|u| u.column == column)?.path.as_str())))
+        self.0.iter().enumerate().find_map(|(field, uses)| {
+            Some((field, uses.iter().find(|u| u.column == column)?.path.as_str()))
+        })
     }
 }

@@ -43,7 +43,8 @@ impl TextLocale {
         let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
         let (mantissa, exponent) = text.split_at(text.find(['e', 'E']).unwrap_or(text.len()));
         let (sign, unsigned) = mantissa.split_at(usize::from(mantissa.starts_with(['-', '+'])));
-        let (whole, fraction) = unsigned.split_once(self.decimal.unwrap_or('.')).unwrap_or((unsigned, ""));
+        let (whole, fraction) =
+            unsigned.split_once(self.decimal.unwrap_or('.')).unwrap_or((unsigned, ""));
         let is_separator = |c: char| match c {
             '\u{a0}' | '\u{202f}' | '\u{2009}' => self.thousands == Some(' '),
             '\u{2019}' => self.thousands == Some('\''),
@@ -59,24 +60,37 @@ impl TextLocale {
         let is_valid = match groups[..] {
             // India groups by two above the thousands.
             [first, ref middle @ .., last] => {
-                let is_full = |group: &&str| group.len() == 3 || group.len() == 2 && self.thousands == Some(',');
-                (1..=3).contains(&first.len()) && !first.starts_with('0') && middle.iter().all(is_full) && last.len() == 3
+                let is_full = |group: &&str| {
+                    group.len() == 3 || group.len() == 2 && self.thousands == Some(',')
+                };
+                (1..=3).contains(&first.len())
+                    && !first.starts_with('0')
+                    && middle.iter().all(is_full)
+                    && last.len() == 3
             }
             _ => whole.len() + fraction.len() > 0,
         };
-        is_valid.then(|| [sign, &groups.concat(), if fraction.is_empty() { "" } else { "." }, fraction, exponent].concat())
+        is_valid.then(|| {
+            [sign, &groups.concat(), if fraction.is_empty() { "" } else { "." }, fraction, exponent]
+                .concat()
+        })
     }
 }
 
 impl DatumColumn {
     /// Whether its values are dates, times, numbers or booleans, none of which is written as blank text.
     pub(crate) fn rejects_blanks(&self) -> bool {
-        self.data_type.is_number() || self.data_type.is_temporal() || self.data_type == DataType::Boolean
+        self.data_type.is_number()
+            || self.data_type.is_temporal()
+            || self.data_type == DataType::Boolean
     }
 
     /// Appends text in a regional spelling.
     pub(crate) fn push_localized(&mut self, text: &[u8], locale: &TextLocale) -> Result<()> {
-        if !locale.has_separators() || !self.data_type.is_number() || !text.iter().any(u8::is_ascii_digit) {
+        if !locale.has_separators()
+            || !self.data_type.is_number()
+            || !text.iter().any(u8::is_ascii_digit)
+        {
             return locale.date_order.unwrap_or_default().scope(|| self.push_text(text));
         }
         let text = utf8(text)?;
@@ -91,8 +105,12 @@ impl DatumColumn {
     #[cold]
     pub(super) fn with_locale_hint(&self, error: Error, text: &str) -> Error {
         let text = text.trim();
-        let style = || TextLocale::NUMBER_STYLES.iter().position(|style| style.plain_number(text).is_some());
-        if has_dates(&self.data_type) && day_and_month(text.as_bytes()).is_some_and(|(first, second)| first.max(second) > 12) {
+        let style = || {
+            TextLocale::NUMBER_STYLES.iter().position(|style| style.plain_number(text).is_some())
+        };
+        if has_dates(&self.data_type)
+            && day_and_month(text.as_bytes()).is_some_and(|(first, second)| first.max(second) > 12)
+        {
             error.with_hint("Check the option date_order: dates such as 01/02/2024 may have been read with day and month swapped.")
         } else if self.data_type.is_number() && style() > Some(0) {
             error.with_hint("Set the option decimal_separator or thousands_separator.")
@@ -110,13 +128,21 @@ pub fn has_dates(of: &DataType) -> bool {
 /// The first two numbers of a text that starts with a date such as `31/01/2024`.
 pub(crate) fn day_and_month(text: &[u8]) -> Option<(u8, u8)> {
     let separator = text.iter().take(3).find(|byte| b"/.-".contains(byte))?;
-    let length = text.iter().take(11).take_while(|byte| byte.is_ascii_digit() || *byte == separator).count();
+    let length =
+        text.iter().take(11).take_while(|byte| byte.is_ascii_digit() || *byte == separator).count();
     let mut parts = text[..length].split(|byte| byte == separator);
     let (first, second, year) = (parts.next()?, parts.next()?, parts.next()?);
-    let number = |digits: &[u8]| str::from_utf8(digits).ok()?.parse::<u8>().ok().filter(|n| digits.len() <= 2 && (1..=31).contains(n));
+    let number = |digits: &[u8]| {
+        str::from_utf8(digits)
+            .ok()?
+            .parse::<u8>()
+            .ok()
+            .filter(|n| digits.len() <= 2 && (1..=31).contains(n))
+    };
     // `1.2.10` is a version.
     let is_year = year.len() == 4 || year.len() == 2 && (*separator != b'.' || length == 8);
-    Some((number(first)?, number(second)?)).filter(|(first, second)| is_year && *first.min(second) <= 12 && parts.next().is_none())
+    Some((number(first)?, number(second)?))
+        .filter(|(first, second)| is_year && *first.min(second) <= 12 && parts.next().is_none())
 }
 
 /// What some dates say about their order: an example of each kind.
@@ -133,7 +159,9 @@ impl DateEvidence {
 
     /// A quick test for whether a text has any date whose order matters.
     pub fn may_be_in(text: &[u8]) -> bool {
-        let starts_number = |at: &usize| text[*at].is_ascii_digit() && (*at == 0 || !matches!(text[at - 1], b'-'..=b'9'));
+        let starts_number = |at: &usize| {
+            text[*at].is_ascii_digit() && (*at == 0 || !matches!(text[at - 1], b'-'..=b'9'))
+        };
         (0..text.len()).filter(starts_number).any(|at| day_and_month(&text[at..]).is_some())
             || memchr::memmem::find(text, b"\\/20").is_some()
     }
@@ -142,7 +170,8 @@ impl DateEvidence {
     pub fn observe(&mut self, text: &str) {
         let may_start_with_year = matches!(
             text.trim().as_bytes(),
-            [_, _, b'-', _, _, b'-', b'0'..=b'3', _] | [_, _, b'-', _, _, b'-', b'0'..=b'3', _, b' ' | b'T', ..]
+            [_, _, b'-', _, _, b'-', b'0'..=b'3', _]
+                | [_, _, b'-', _, _, b'-', b'0'..=b'3', _, b' ' | b'T', ..]
         );
         let example = match day_and_month(text.trim().as_bytes()) {
             Some((13.., _)) if may_start_with_year => &mut self.ambiguous,
@@ -155,7 +184,10 @@ impl DateEvidence {
     }
 
     pub(crate) fn include(&mut self, other: &Self) {
-        [&other.day_first, &other.month_first, &other.ambiguous].into_iter().flatten().for_each(|example| self.observe(example));
+        [&other.day_first, &other.month_first, &other.ambiguous]
+            .into_iter()
+            .flatten()
+            .for_each(|example| self.observe(example));
     }
 
     /// Whether some date has only one reading.

@@ -48,5 +48,9 @@ pub fn shown(value: &[u8]) -> Cow<'_, str> {
         return String::from_utf8_lossy(value);
     }
     let cut = String::from_utf8_lossy(&value[..value.len().min(SHOWN_BYTES)]).replace('\0', "\\0");
-    Cow::Owned(if value.len() > SHOWN_BYTES { format!("{}...", cut.trim_end_matches('\u{fffd}')) } else { cut })
+    Cow::Owned(if value.len() > SHOWN_BYTES {
+        format!("{}...", cut.trim_end_matches('\u{fffd}'))
+    } else {
+        cut
+    })
 }

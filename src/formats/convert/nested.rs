@@ -10,7 +10,8 @@ use std::borrow::Cow;
 impl DatumColumn {
     /// JSON, or PostgreSQL's literal.
     pub(super) fn push_nested_text(&mut self, text: &str) -> Result<()> {
-        let opener = if self.items().is_some() && map::parts(&self.data_type).is_none() { '[' } else { '{' };
+        let opener =
+            if self.items().is_some() && map::parts(&self.data_type).is_none() { '[' } else { '{' };
         if text.trim_start().starts_with(opener)
             && let Ok(json) = Datum::parse_json(text)
         {
@@ -23,14 +24,18 @@ impl DatumColumn {
 
     pub(super) fn push_nested(&mut self, datum: &Datum<'_>) -> Result<()> {
         if vector::is_vector(&self.data_type) {
-            let Datum::List(items) = datum.clone().expanded()? else { return Err(self.mismatch(datum)) };
+            let Datum::List(items) = datum.clone().expanded()? else {
+                return Err(self.mismatch(datum));
+            };
             let elements = items.iter().map(vector_element).collect::<Result<Vec<_>>>()?;
             return self.push_vector(&vector::precision(&self.data_type).fit(&elements)?);
         }
         let rows = self.len();
         let members = match datum {
             _ if !self.data_type.is_nested() => Err(self.mismatch(datum)),
-            Datum::Json(_) => datum.clone().expanded().and_then(|members| self.push_members(&members)),
+            Datum::Json(_) => {
+                datum.clone().expanded().and_then(|members| self.push_members(&members))
+            }
             members => self.push_members(members),
         };
         members.inspect_err(|_| self.truncate(rows))?;
@@ -41,14 +46,18 @@ impl DatumColumn {
         let is_map = map::parts(&self.data_type).is_some();
         match (&mut self.values, datum) {
             (ValueBuffer::List(ends, pairs), Datum::Record(fields)) if is_map => {
-                fields.iter().try_for_each(|(key, value)| pairs.push_pair(&Datum::text(key), value))?;
+                fields
+                    .iter()
+                    .try_for_each(|(key, value)| pairs.push_pair(&Datum::text(key), value))?;
                 ends.push(end(pairs.len())?);
             }
             // Avro and JSON have no other form for keys that are not strings.
             (ValueBuffer::List(ends, pairs), Datum::List(items)) if is_map => {
                 for item in items {
                     match item.clone().expanded()? {
-                        Datum::List(pair) if pair.len() == 2 => pairs.push_pair(&pair[0], &pair[1])?,
+                        Datum::List(pair) if pair.len() == 2 => {
+                            pairs.push_pair(&pair[0], &pair[1])?
+                        }
                         Datum::Record(pair) if pair.len() == 2 => {
                             let key = usize::from(pair[1].0 == "key");
                             pairs.push_pair(&pair[key].1, &pair[1 - key].1)?;
@@ -73,8 +82,12 @@ impl DatumColumn {
 
     fn push_pair(&mut self, key: &Datum<'_>, value: &Datum<'_>) -> Result<()> {
         match &mut self.values {
-            _ if *key == Datum::Null => return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "map keys must not be NULL")),
-            ValueBuffer::Struct(parts) => parts.iter_mut().zip([key, value]).try_for_each(|(part, datum)| part.push(datum))?,
+            _ if *key == Datum::Null => {
+                return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "map keys must not be NULL"));
+            }
+            ValueBuffer::Struct(parts) => {
+                parts.iter_mut().zip([key, value]).try_for_each(|(part, datum)| part.push(datum))?
+            }
             _ => return Err(Error::internal("a map without pairs")),
         }
         self.pushed()
@@ -107,5 +120,9 @@ fn push_fields(columns: &mut [DatumColumn], fields: &[(Cow<'_, str>, Datum<'_>)]
         let pushed = column.push(found.map_or(&Datum::Null, |at| &fields[fields.len() - 1 - at].1));
         pushed.map_err(|error| error.context(format_args!("field \"{}\"", column.name)))?;
     }
-    if is_any_found { Ok(()) } else { Err(Error::user(SqlState::INVALID_TEXT, "the object has none of the struct's fields")) }
+    if is_any_found {
+        Ok(())
+    } else {
+        Err(Error::user(SqlState::INVALID_TEXT, "the object has none of the struct's fields"))
+    }
 }

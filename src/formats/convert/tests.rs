@@ -32,17 +32,32 @@ fn of(name: &str) -> ColumnDef {
 #[test]
 fn text_becomes_what_insert_makes_of_it() {
     let samples: [(&[&str], &[&str]); 4] = [
-        (&["int2", "int4", "int8", "float4", "float8", "bool"], &["-32768", "123456789012345678", "0", " 7"]),
-        (&["numeric(10,2)", "numeric(38,18)", "numeric(3,0)", "numeric"], &["-12.50", "99999999.99", "0.005", "1e2", "5."]),
-        (&["date", "timestamp", "timestamptz", "time"], &["2024-02-29", "2024-02-29T13:14:15.123456+02:00", "0001-01-01 23:59:59Z"]),
-        (&["interval", "bytea", "text", "jsonb", "uuid", "inet"], &["1 day 02:03:04", "90", "\\x6869", "10.0.0.1/8"]),
+        (
+            &["int2", "int4", "int8", "float4", "float8", "bool"],
+            &["-32768", "123456789012345678", "0", " 7"],
+        ),
+        (
+            &["numeric(10,2)", "numeric(38,18)", "numeric(3,0)", "numeric"],
+            &["-12.50", "99999999.99", "0.005", "1e2", "5."],
+        ),
+        (
+            &["date", "timestamp", "timestamptz", "time"],
+            &["2024-02-29", "2024-02-29T13:14:15.123456+02:00", "0001-01-01 23:59:59Z"],
+        ),
+        (
+            &["interval", "bytea", "text", "jsonb", "uuid", "inet"],
+            &["1 day 02:03:04", "90", "\\x6869", "10.0.0.1/8"],
+        ),
     ];
     let mut random = SmallRng::seed_from_u64(42);
     for (types, texts) in samples {
         for round in 0..6000 {
             let mut text = texts[round % texts.len()].as_bytes().to_vec();
             for _ in 0..random.random_range(0..3) {
-                let (at, byte) = (random.random_range(0..text.len()), b"0123456789012369-+.: TZe"[random.random_range(0..24)]);
+                let (at, byte) = (
+                    random.random_range(0..text.len()),
+                    b"0123456789012369-+.: TZe"[random.random_range(0..24)],
+                );
                 match random.random_range(0..5) {
                     0 => text.insert(at, byte),
                     1 if text.len() > 1 => drop(text.remove(at)),
@@ -51,8 +66,14 @@ fn text_becomes_what_insert_makes_of_it() {
             }
             let text = String::from_utf8(text).unwrap();
             for column in types.iter().map(|name| of(name)) {
-                let inserted = parse_column(&column.data_type, &[Some(&text)]).map_or_else(|e| e.sqlstate().0.to_owned(), |a| printed(&a));
-                assert_eq!(into(&column, &Datum::text(&text)), inserted, "{text:?} as {}", column.data_type);
+                let inserted = parse_column(&column.data_type, &[Some(&text)])
+                    .map_or_else(|e| e.sqlstate().0.to_owned(), |a| printed(&a));
+                assert_eq!(
+                    into(&column, &Datum::text(&text)),
+                    inserted,
+                    "{text:?} as {}",
+                    column.data_type
+                );
             }
         }
     }
@@ -60,7 +81,10 @@ fn text_becomes_what_insert_makes_of_it() {
 
 #[test]
 fn typed_values_follow_their_logical_types() {
-    let record = Datum::Record(vec![("b".into(), Datum::Real(1.1)), ("a".into(), Datum::List(vec![Datum::text("x"), Datum::Date(0)]))]);
+    let record = Datum::Record(vec![
+        ("b".into(), Datum::Real(1.1)),
+        ("a".into(), Datum::List(vec![Datum::text("x"), Datum::Date(0)])),
+    ]);
     for (datum, name, wanted) in [
         (Datum::Real(1.1), "numeric", "1.1"),
         (Datum::Double(1234.5), "numeric", "1234.5"),
@@ -82,7 +106,11 @@ fn typed_values_follow_their_logical_types() {
         (Datum::Integer(1_709_164_800_000), "date", "2024-02-29"),
         (Datum::Integer(1_709_164_800_000), "timestamp", "2024-02-29 00:00:00"),
         (Datum::Number("1709164800.25"), "timestamp", "2024-02-29 00:00:00.25"),
-        (Datum::Timestamp(1500, TickUnit::Nanos, true), "timestamptz", "1970-01-01 00:00:00.000002+00"),
+        (
+            Datum::Timestamp(1500, TickUnit::Nanos, true),
+            "timestamptz",
+            "1970-01-01 00:00:00.000002+00",
+        ),
         (Datum::Timestamp(5, TickUnit::Millis, true), "int8", "5"),
         (Datum::Timestamp(i64::MAX / 2, TickUnit::Millis, true), "timestamp", "22008"),
         (Datum::Date(i64::from(i32::MAX)), "timestamp", "infinity"),
@@ -105,7 +133,10 @@ fn typed_values_follow_their_logical_types() {
 
 #[test]
 fn lengths_apply_to_texts_and_elements() {
-    let limited = |name: &str| ColumnDef { length: Some(TextLength { chars: 3, blanks_ignored: false }), ..of(name) };
+    let limited = |name: &str| ColumnDef {
+        length: Some(TextLength { chars: 3, blanks_ignored: false }),
+        ..of(name)
+    };
     assert_eq!(into(&limited("text"), &Datum::text("äöü  ")), "äöü");
     assert_eq!(into(&limited("text"), &Datum::Quoted("abcdef".into())), "22001");
     assert_eq!(into(&limited("text"), &Datum::Integer(1234)), "22001");
@@ -116,14 +147,24 @@ fn lengths_apply_to_texts_and_elements() {
 fn a_rejected_row_leaves_no_trace_and_a_missing_value_is_the_default() {
     let required = ColumnDef { nullable: false, ..ColumnDef::new("d", DataType::Int32) };
     let seven: DefaultValues = Arc::new(|rows| Ok(Arc::new(Int32Array::from(vec![7; rows]))));
-    let mut columns = RowBatchBuilder::new(&[of("int4[]"), required], &ColumnDefaults::from([("d".to_owned(), seven)]));
+    let mut columns = RowBatchBuilder::new(
+        &[of("int4[]"), required],
+        &ColumnDefaults::from([("d".to_owned(), seven)]),
+    );
     let (error, column) = columns.append(|row| row.set(0, &Datum::Json("[1,\"x\"]"))).unwrap_err();
-    assert_eq!((error.message(), column.as_deref()), ("column \"c\": invalid input syntax for type integer: \"x\"", Some("c")));
-    let explicit_null = columns.append(|row| row.set(0, &Datum::Json("[2]")).and_then(|()| row.set(1, &Datum::Null)));
+    assert_eq!(
+        (error.message(), column.as_deref()),
+        ("column \"c\": invalid input syntax for type integer: \"x\"", Some("c"))
+    );
+    let explicit_null = columns
+        .append(|row| row.set(0, &Datum::Json("[2]")).and_then(|()| row.set(1, &Datum::Null)));
     assert_eq!(explicit_null.unwrap_err().0.sqlstate().0, "23502");
     columns.append(|row| row.set(0, &Datum::Json("[3]"))).unwrap();
     let batch = columns.finish().unwrap();
-    assert_eq!((batch.num_rows(), printed(batch.column(0)), printed(batch.column(1))), (1, "{3}".to_owned(), "7".to_owned()));
+    assert_eq!(
+        (batch.num_rows(), printed(batch.column(0)), printed(batch.column(1))),
+        (1, "{3}".to_owned(), "7".to_owned())
+    );
 }
 
 #[test]

@@ -2,14 +2,16 @@
 
 use super::DatumColumn;
 use arrow::array::{
-    ArrayRef, BinaryArray, BooleanArray, BooleanBufferBuilder, Date32Array, Decimal128Array, Decimal256Array, FixedSizeBinaryArray,
-    Float32Array, Float64Array, Int16Array, Int32Array, Int64Array, IntervalMonthDayNanoArray, LargeBinaryArray, ListArray, PrimitiveArray,
+    ArrayRef, BinaryArray, BooleanArray, BooleanBufferBuilder, Date32Array, Decimal128Array,
+    Decimal256Array, FixedSizeBinaryArray, Float32Array, Float64Array, Int16Array, Int32Array,
+    Int64Array, IntervalMonthDayNanoArray, LargeBinaryArray, ListArray, PrimitiveArray,
     StringArray, StructArray, Time64MicrosecondArray,
 };
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{
-    ArrowNativeType, DataType, IntervalMonthDayNano, IntervalUnit, TimeUnit, TimestampMicrosecondType, TimestampMillisecondType,
-    TimestampNanosecondType, TimestampSecondType, i256,
+    ArrowNativeType, DataType, IntervalMonthDayNano, IntervalUnit, TimeUnit,
+    TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType,
+    TimestampSecondType, i256,
 };
 use eddyline_protocol::ColumnDef;
 use eddyline_types::network::{self, InetValue};
@@ -85,7 +87,9 @@ impl VarLenBuffer {
 /// A length as an offset.
 #[inline]
 pub(super) fn end(length: usize) -> Result<i32> {
-    i32::try_from(length).map_err(|_| Error::user(SqlState::LIMIT_EXCEEDED, "the values of one batch are larger than 2 GiB"))
+    i32::try_from(length).map_err(|_| {
+        Error::user(SqlState::LIMIT_EXCEEDED, "the values of one batch are larger than 2 GiB")
+    })
 }
 
 impl ValueBuffer {
@@ -101,7 +105,9 @@ impl ValueBuffer {
             DataType::Decimal256(p, s) => ValueBuffer::WideDecimal(vec![], *p, *s),
             DataType::Utf8 => ValueBuffer::Text(VarLenBuffer::new()),
             DataType::Binary => ValueBuffer::Binary(VarLenBuffer::new()),
-            &NUMERIC => ValueBuffer::Numeric(NumericBuilder::default(), definition.numeric_modifier()),
+            &NUMERIC => {
+                ValueBuffer::Numeric(NumericBuilder::default(), definition.numeric_modifier())
+            }
             &JSON => ValueBuffer::JsonText(VarLenBuffer::new()),
             &TIMETZ => ValueBuffer::TimeTz(vec![]),
             t if is_scalar_struct(t) => ValueBuffer::Other(vec![]),
@@ -111,11 +117,16 @@ impl ValueBuffer {
             t if *t == UUID => ValueBuffer::Uuid(vec![]),
             DataType::Date32 => ValueBuffer::Date(vec![]),
             DataType::Time64(TimeUnit::Microsecond) => ValueBuffer::Time(vec![]),
-            DataType::Timestamp(unit, zone) => ValueBuffer::Timestamp(vec![], *unit, zone.is_some()),
+            DataType::Timestamp(unit, zone) => {
+                ValueBuffer::Timestamp(vec![], *unit, zone.is_some())
+            }
             DataType::Interval(IntervalUnit::MonthDayNano) => ValueBuffer::Interval(vec![]),
             DataType::List(item) => {
                 // A length or a declared type describes the elements.
-                let element = ColumnDef { data_type: item.data_type().clone(), ..definition.with_same_type("") };
+                let element = ColumnDef {
+                    data_type: item.data_type().clone(),
+                    ..definition.with_same_type("")
+                };
                 ValueBuffer::List(vec![0], Box::new(DatumColumn::new(&element)))
             }
             DataType::Struct(fields) => {
@@ -139,7 +150,9 @@ impl ValueBuffer {
             ValueBuffer::Boolean(v) => v.append(false),
             ValueBuffer::Int16(v) => v.push(0),
             ValueBuffer::Int32(v) | ValueBuffer::Date(v) => v.push(0),
-            ValueBuffer::Int64(v) | ValueBuffer::Time(v) | ValueBuffer::Timestamp(v, ..) => v.push(0),
+            ValueBuffer::Int64(v) | ValueBuffer::Time(v) | ValueBuffer::Timestamp(v, ..) => {
+                v.push(0)
+            }
             ValueBuffer::Float32(v) => v.push(0.0),
             ValueBuffer::Float64(v) => v.push(0.0),
             ValueBuffer::Decimal(v, ..) => v.push(0),
@@ -155,7 +168,9 @@ impl ValueBuffer {
                 v.bytes.extend_from_slice(eddyline_types::json::NULL.0);
                 v.ends.push(v.bytes.len() as i32);
             }
-            ValueBuffer::Network(v) => v.push(Some(InetValue { width: 32, address: 0, prefix: 32 })),
+            ValueBuffer::Network(v) => {
+                v.push(Some(InetValue { width: 32, address: 0, prefix: 32 }))
+            }
             ValueBuffer::Uuid(v) => v.push([0; 16]),
             ValueBuffer::Interval(v) => v.push(IntervalMonthDayNano::ZERO),
             ValueBuffer::List(ends, items) => ends.push(items.len() as i32),
@@ -171,12 +186,17 @@ impl ValueBuffer {
             ValueBuffer::Boolean(v) => v.truncate(rows),
             ValueBuffer::Int16(v) => v.truncate(rows),
             ValueBuffer::Int32(v) | ValueBuffer::Date(v) => v.truncate(rows),
-            ValueBuffer::Int64(v) | ValueBuffer::Time(v) | ValueBuffer::Timestamp(v, ..) => v.truncate(rows),
+            ValueBuffer::Int64(v) | ValueBuffer::Time(v) | ValueBuffer::Timestamp(v, ..) => {
+                v.truncate(rows)
+            }
             ValueBuffer::Float32(v) => v.truncate(rows),
             ValueBuffer::Float64(v) => v.truncate(rows),
             ValueBuffer::Decimal(v, ..) => v.truncate(rows),
             ValueBuffer::WideDecimal(v, ..) => v.truncate(rows),
-            ValueBuffer::Text(v) | ValueBuffer::Binary(v) | ValueBuffer::Json(v) | ValueBuffer::JsonText(v) => {
+            ValueBuffer::Text(v)
+            | ValueBuffer::Binary(v)
+            | ValueBuffer::Json(v)
+            | ValueBuffer::JsonText(v) => {
                 v.ends.truncate(rows + 1);
                 v.bytes.truncate(v.ends[rows] as usize);
             }
@@ -201,12 +221,17 @@ impl ValueBuffer {
             ValueBuffer::Boolean(v) => v.get_bit(a) == v.get_bit(b),
             ValueBuffer::Int16(v) => v[a] == v[b],
             ValueBuffer::Int32(v) | ValueBuffer::Date(v) => v[a] == v[b],
-            ValueBuffer::Int64(v) | ValueBuffer::Time(v) | ValueBuffer::Timestamp(v, ..) => v[a] == v[b],
+            ValueBuffer::Int64(v) | ValueBuffer::Time(v) | ValueBuffer::Timestamp(v, ..) => {
+                v[a] == v[b]
+            }
             ValueBuffer::Float32(v) => v[a].to_bits() == v[b].to_bits(),
             ValueBuffer::Float64(v) => v[a].to_bits() == v[b].to_bits(),
             ValueBuffer::Decimal(v, ..) => v[a] == v[b],
             ValueBuffer::WideDecimal(v, ..) => v[a] == v[b],
-            ValueBuffer::Text(v) | ValueBuffer::Binary(v) | ValueBuffer::Json(v) | ValueBuffer::JsonText(v) => v.get(a) == v.get(b),
+            ValueBuffer::Text(v)
+            | ValueBuffer::Binary(v)
+            | ValueBuffer::Json(v)
+            | ValueBuffer::JsonText(v) => v.get(a) == v.get(b),
             ValueBuffer::Numeric(v, _) => v.get(a).compare(&v.get(b)).is_eq(),
             ValueBuffer::TimeTz(v) => v[a] == v[b],
             ValueBuffer::Network(v) => v[a] == v[b],
@@ -218,7 +243,11 @@ impl ValueBuffer {
         }
     }
 
-    pub(super) fn finish(&mut self, data_type: &DataType, valid: Option<NullBuffer>) -> Result<ArrayRef> {
+    pub(super) fn finish(
+        &mut self,
+        data_type: &DataType,
+        valid: Option<NullBuffer>,
+    ) -> Result<ArrayRef> {
         fn take<T: ArrowNativeType>(v: &mut Vec<T>) -> ScalarBuffer<T> {
             ScalarBuffer::from(std::mem::take(v))
         }
@@ -229,8 +258,12 @@ impl ValueBuffer {
             (ValueBuffer::Int64(v), _) => Arc::new(Int64Array::new(take(v), valid)),
             (ValueBuffer::Float32(v), _) => Arc::new(Float32Array::new(take(v), valid)),
             (ValueBuffer::Float64(v), _) => Arc::new(Float64Array::new(take(v), valid)),
-            (ValueBuffer::Decimal(v, ..), _) => Arc::new(Decimal128Array::new(take(v), valid).with_data_type(data_type.clone())),
-            (ValueBuffer::WideDecimal(v, ..), _) => Arc::new(Decimal256Array::new(take(v), valid).with_data_type(data_type.clone())),
+            (ValueBuffer::Decimal(v, ..), _) => {
+                Arc::new(Decimal128Array::new(take(v), valid).with_data_type(data_type.clone()))
+            }
+            (ValueBuffer::WideDecimal(v, ..), _) => {
+                Arc::new(Decimal256Array::new(take(v), valid).with_data_type(data_type.clone()))
+            }
             (ValueBuffer::Text(v), _) => {
                 let (ends, bytes) = v.take();
                 Arc::new(StringArray::try_new(ends, bytes, valid)?)
@@ -241,7 +274,11 @@ impl ValueBuffer {
             }
             (ValueBuffer::Json(v), _) => {
                 let (ends, bytes) = v.take();
-                Arc::new(LargeBinaryArray::try_new(OffsetBuffer::new(ends.iter().map(|end| i64::from(*end)).collect()), bytes, valid)?)
+                Arc::new(LargeBinaryArray::try_new(
+                    OffsetBuffer::new(ends.iter().map(|end| i64::from(*end)).collect()),
+                    bytes,
+                    valid,
+                )?)
             }
             (ValueBuffer::JsonText(v), _) => {
                 let (ends, bytes) = v.take();
@@ -252,27 +289,49 @@ impl ValueBuffer {
                 )?))
             }
             (ValueBuffer::Numeric(v, _), _) => std::mem::take(v).finish(valid)?,
-            (ValueBuffer::TimeTz(v), _) => {
-                Arc::new(FixedSizeBinaryArray::try_new(TIMETZ_BYTES, Buffer::from_vec(std::mem::take(v).into_flattened()), valid)?)
-            }
+            (ValueBuffer::TimeTz(v), _) => Arc::new(FixedSizeBinaryArray::try_new(
+                TIMETZ_BYTES,
+                Buffer::from_vec(std::mem::take(v).into_flattened()),
+                valid,
+            )?),
             (ValueBuffer::Network(v), _) => {
                 let is_valid = |row: usize| valid.as_ref().is_none_or(|valid| valid.is_valid(row));
-                network::column(v.drain(..).enumerate().map(|(row, value)| value.filter(|_| is_valid(row))).collect(), data_type)
+                network::column(
+                    v.drain(..)
+                        .enumerate()
+                        .map(|(row, value)| value.filter(|_| is_valid(row)))
+                        .collect(),
+                    data_type,
+                )
             }
-            (ValueBuffer::Uuid(v), _) => {
-                Arc::new(FixedSizeBinaryArray::try_new(16, Buffer::from_vec(std::mem::take(v).into_flattened()), valid)?)
-            }
+            (ValueBuffer::Uuid(v), _) => Arc::new(FixedSizeBinaryArray::try_new(
+                16,
+                Buffer::from_vec(std::mem::take(v).into_flattened()),
+                valid,
+            )?),
             (ValueBuffer::Date(v), _) => Arc::new(Date32Array::new(take(v), valid)),
             (ValueBuffer::Time(v), _) => Arc::new(Time64MicrosecondArray::new(take(v), valid)),
-            (ValueBuffer::Timestamp(v, ..), DataType::Timestamp(unit, zone)) => timestamps(take(v), valid, *unit, zone.clone()),
-            (ValueBuffer::Interval(v), _) => Arc::new(IntervalMonthDayNanoArray::new(take(v), valid)),
+            (ValueBuffer::Timestamp(v, ..), DataType::Timestamp(unit, zone)) => {
+                timestamps(take(v), valid, *unit, zone.clone())
+            }
+            (ValueBuffer::Interval(v), _) => {
+                Arc::new(IntervalMonthDayNanoArray::new(take(v), valid))
+            }
             (ValueBuffer::List(ends, items), DataType::List(field)) => {
                 let ends = OffsetBuffer::new(std::mem::replace(ends, vec![0]).into());
                 let lists = ListArray::try_new(field.clone(), ends, items.finish()?, valid)?;
-                if map::parts(data_type).is_some() { map::sorted(&lists, true)? } else { Arc::new(lists) }
+                if map::parts(data_type).is_some() {
+                    map::sorted(&lists, true)?
+                } else {
+                    Arc::new(lists)
+                }
             }
             (ValueBuffer::Struct(columns), DataType::Struct(fields)) => {
-                Arc::new(StructArray::try_new(fields.clone(), columns.iter_mut().map(DatumColumn::finish).collect::<Result<_>>()?, valid)?)
+                Arc::new(StructArray::try_new(
+                    fields.clone(),
+                    columns.iter_mut().map(DatumColumn::finish).collect::<Result<_>>()?,
+                    valid,
+                )?)
             }
             (ValueBuffer::Vector(v), _) => {
                 let of = vector::precision(data_type);
@@ -280,11 +339,19 @@ impl ValueBuffer {
                 Arc::new(arrow::array::LargeListArray::try_new(field, ends, elements, valid)?)
             }
             (ValueBuffer::Other(v), _) => {
-                let empty = is_scalar_struct(data_type).then(|| if is_range(data_type) { "empty" } else { "" });
-                let filler = |row: usize| empty.filter(|_| valid.as_ref().is_none_or(|valid| valid.is_valid(row)));
+                let empty = is_scalar_struct(data_type)
+                    .then(|| if is_range(data_type) { "empty" } else { "" });
+                let filler = |row: usize| {
+                    empty.filter(|_| valid.as_ref().is_none_or(|valid| valid.is_valid(row)))
+                };
                 parse_column(
                     data_type,
-                    &Vec::from_iter(std::mem::take(v).iter().enumerate().map(|(row, text)| text.as_deref().or_else(|| filler(row)))),
+                    &Vec::from_iter(
+                        std::mem::take(v)
+                            .iter()
+                            .enumerate()
+                            .map(|(row, text)| text.as_deref().or_else(|| filler(row))),
+                    ),
                 )?
             }
             (ValueBuffer::Timestamp(..) | ValueBuffer::List(..) | ValueBuffer::Struct(_), _) => {
@@ -306,11 +373,24 @@ pub fn of_micros(micros: i64, unit: TimeUnit) -> Option<i64> {
 }
 
 /// A timestamp array of any unit.
-pub fn timestamps(values: ScalarBuffer<i64>, valid: Option<NullBuffer>, unit: TimeUnit, zone: Option<Arc<str>>) -> ArrayRef {
+pub fn timestamps(
+    values: ScalarBuffer<i64>,
+    valid: Option<NullBuffer>,
+    unit: TimeUnit,
+    zone: Option<Arc<str>>,
+) -> ArrayRef {
     match unit {
-        TimeUnit::Second => Arc::new(PrimitiveArray::<TimestampSecondType>::new(values, valid).with_timezone_opt(zone)),
-        TimeUnit::Millisecond => Arc::new(PrimitiveArray::<TimestampMillisecondType>::new(values, valid).with_timezone_opt(zone)),
-        TimeUnit::Microsecond => Arc::new(PrimitiveArray::<TimestampMicrosecondType>::new(values, valid).with_timezone_opt(zone)),
-        TimeUnit::Nanosecond => Arc::new(PrimitiveArray::<TimestampNanosecondType>::new(values, valid).with_timezone_opt(zone)),
+        TimeUnit::Second => Arc::new(
+            PrimitiveArray::<TimestampSecondType>::new(values, valid).with_timezone_opt(zone),
+        ),
+        TimeUnit::Millisecond => Arc::new(
+            PrimitiveArray::<TimestampMillisecondType>::new(values, valid).with_timezone_opt(zone),
+        ),
+        TimeUnit::Microsecond => Arc::new(
+            PrimitiveArray::<TimestampMicrosecondType>::new(values, valid).with_timezone_opt(zone),
+        ),
+        TimeUnit::Nanosecond => Arc::new(
+            PrimitiveArray::<TimestampNanosecondType>::new(values, valid).with_timezone_opt(zone),
+        ),
     }
 }

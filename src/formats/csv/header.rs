@@ -41,7 +41,10 @@ pub enum CsvStart {
 impl CsvOptions {
     /// Reads the start of a file. `last`: `head` is all of it.
     pub fn open(&self, head: &[u8], last: bool, columns: &[Option<String>]) -> CsvStart {
-        let mut format = CsvFormat { newline: crate::transcode::newline(head, Some(self.format.quote)), ..self.format.clone() };
+        let mut format = CsvFormat {
+            newline: crate::transcode::newline(head, Some(self.format.quote)),
+            ..self.format.clone()
+        };
         let (mut bytes, mut lines) = (0, 0);
         let mut has_delimiter = self.has_delimiter;
         for line in head.split_inclusive(|byte| *byte == format.newline) {
@@ -89,11 +92,15 @@ impl HeaderSearch<'_> {
 
     /// Parses a header with the delimiter that matches the most columns.
     fn best(&self, at: usize) -> (CsvDecoder, CsvSplit) {
-        let others = DELIMITERS.into_iter().filter(|other| !self.has_delimiter && *other != self.format.quote);
+        let others = DELIMITERS
+            .into_iter()
+            .filter(|other| !self.has_delimiter && *other != self.format.quote);
         let better = |best: (CsvDecoder, CsvSplit), next: (CsvDecoder, CsvSplit)| {
             if next.0.mapping.len() > best.0.mapping.len() { next } else { best }
         };
-        others.map(|delimiter| self.attempt(at, delimiter)).fold(self.attempt(at, self.format.delimiter), better)
+        others
+            .map(|delimiter| self.attempt(at, delimiter))
+            .fold(self.attempt(at, self.format.delimiter), better)
     }
 
     fn header(&self, first: usize, first_line: u64) -> CsvStart {
@@ -101,18 +108,27 @@ impl HeaderSearch<'_> {
         for _ in 0..TITLE_LINES {
             let (decoder, split) = self.best(at);
             // A later line has to name most columns: otherwise it may be data.
-            let least = if at == first { 1 } else { self.columns.iter().flatten().count().min(decoder.width) / 2 + 1 };
+            let least = if at == first {
+                1
+            } else {
+                self.columns.iter().flatten().count().min(decoder.width) / 2 + 1
+            };
             match split {
                 CsvSplit::Record { len, lines }
-                    if decoder.mapping.len() >= least && !(at == first && self.is_title(&decoder, at + len)) =>
+                    if decoder.mapping.len() >= least
+                        && !(at == first && self.is_title(&decoder, at + len)) =>
                 {
                     return CsvStart::Found { decoder, bytes: at + len, lines: line + lines };
                 }
                 CsvSplit::Incomplete if at == first => return CsvStart::Incomplete,
-                CsvSplit::Record { len, lines } | CsvSplit::Malformed { len, lines, .. } if at + len < self.head.len() => {
+                CsvSplit::Record { len, lines } | CsvSplit::Malformed { len, lines, .. }
+                    if at + len < self.head.len() =>
+                {
                     (at, line) = (at + len, line + lines);
                 }
-                CsvSplit::Record { .. } | CsvSplit::Malformed { .. } | CsvSplit::Incomplete => break,
+                CsvSplit::Record { .. } | CsvSplit::Malformed { .. } | CsvSplit::Incomplete => {
+                    break;
+                }
             }
         }
         CsvStart::Bad(self.no_header(first), first, first_line)
@@ -120,16 +136,23 @@ impl HeaderSearch<'_> {
 
     /// A title may equal a column name; the next line then matches more columns.
     fn is_title(&self, first: &CsvDecoder, next: usize) -> bool {
-        first.mapping.len() == 1 && first.header.iter().filter(|name| !name.is_empty()).count() == 1 && self.best(next).0.mapping.len() > 1
+        first.mapping.len() == 1
+            && first.header.iter().filter(|name| !name.is_empty()).count() == 1
+            && self.best(next).0.mapping.len() > 1
     }
 
     fn no_header(&self, at: usize) -> Error {
         let (decoder, split) = self.attempt(at, self.format.delimiter);
         let error = match split {
-            CsvSplit::Malformed { why, .. } => Error::user(SqlState::BAD_COPY_FORMAT, format!("malformed header: {why}")),
+            CsvSplit::Malformed { why, .. } => {
+                Error::user(SqlState::BAD_COPY_FORMAT, format!("malformed header: {why}"))
+            }
             CsvSplit::Record { .. } | CsvSplit::Incomplete => {
                 Error::user(SqlState::BAD_COPY_FORMAT, "the header names none of the columns")
-                    .with_detail(format!("It has \"{}\".", crate::convert::shown(decoder.header.join("\", \"").as_bytes())))
+                    .with_detail(format!(
+                        "It has \"{}\".",
+                        crate::convert::shown(decoder.header.join("\", \"").as_bytes())
+                    ))
             }
         };
         match DELIMITERS.into_iter().find(|other| !self.attempt(at, *other).0.mapping.is_empty()) {

@@ -87,8 +87,16 @@ pub struct CsvDecoder {
 impl CsvDecoder {
     /// A decoder that takes the fields in the order of the named columns, until a header says otherwise.
     pub fn new(format: CsvFormat, columns: &[Option<String>]) -> Self {
-        let mapping: Vec<(usize, usize)> = (0..columns.len()).filter(|at| columns[*at].is_some()).zip(0..).collect();
-        CsvDecoder { format, fields: vec![], width: mapping.len(), mapping, header: vec![], unescaped: vec![] }
+        let mapping: Vec<(usize, usize)> =
+            (0..columns.len()).filter(|at| columns[*at].is_some()).zip(0..).collect();
+        CsvDecoder {
+            format,
+            fields: vec![],
+            width: mapping.len(),
+            mapping,
+            header: vec![],
+            unescaped: vec![],
+        }
     }
 
     /// How it reads dates and numbers.
@@ -114,7 +122,13 @@ impl CsvDecoder {
             let mut field = CsvField { start: i, end: i, quoted, escaped: false };
             if quoted {
                 match quoted_end(text, i, quote, newline, &mut lines) {
-                    None => return if last { malformed(text, newline, "unterminated quoted field") } else { CsvSplit::Incomplete },
+                    None => {
+                        return if last {
+                            malformed(text, newline, "unterminated quoted field")
+                        } else {
+                            CsvSplit::Incomplete
+                        };
+                    }
                     Some((end, escaped)) => {
                         (field.start, field.end, field.escaped) = (i + 1, end, escaped);
                         i = end + 1;
@@ -123,7 +137,8 @@ impl CsvDecoder {
             } else {
                 // Fields are short: a plain loop beats memchr.
                 let rest = &text[i..];
-                i += rest.iter().position(|&b| b == delimiter || b == newline).unwrap_or(rest.len());
+                i +=
+                    rest.iter().position(|&b| b == delimiter || b == newline).unwrap_or(rest.len());
                 field.end = i;
             }
             match text.get(i) {
@@ -142,7 +157,9 @@ impl CsvDecoder {
                     self.fields.push(field);
                     return CsvSplit::Record { len: i + 2, lines: lines + 1 };
                 }
-                Some(b'\r') if quoted && i + 1 == text.len() && !last => return CsvSplit::Incomplete,
+                Some(b'\r') if quoted && i + 1 == text.len() && !last => {
+                    return CsvSplit::Incomplete;
+                }
                 Some(b'\r') if quoted && i + 1 == text.len() => {
                     self.fields.push(field);
                     return CsvSplit::Record { len: i + 1, lines: lines + 1 };
@@ -174,7 +191,8 @@ impl CsvDecoder {
 
     /// Whether the record holds no row: it has only white space, and rows have several fields.
     pub fn is_skipped(&self, text: &[u8], columns: usize) -> bool {
-        self.format.skips_empty_rows && self.fields.iter().all(|field| text[field.start..field.end].trim_ascii().is_empty())
+        self.format.skips_empty_rows
+            && self.fields.iter().all(|field| text[field.start..field.end].trim_ascii().is_empty())
             || matches!(self.fields[..], [CsvField { start, end, quoted: false, .. }] if self.width.max(columns) > 1 && text[start..end].trim_ascii().is_empty())
     }
 
@@ -182,14 +200,23 @@ impl CsvDecoder {
     fn take_header(&mut self, text: &[u8], columns: &[Option<String>]) {
         let is_padding = |c: char| c.is_whitespace() || c == '\u{feff}';
         self.width = self.fields.len();
-        self.header = (0..self.width).map(|at| String::from_utf8_lossy(self.value(text, at)).trim_matches(is_padding).to_owned()).collect();
+        self.header = (0..self.width)
+            .map(|at| {
+                String::from_utf8_lossy(self.value(text, at)).trim_matches(is_padding).to_owned()
+            })
+            .collect();
         self.bind(columns);
     }
 
     /// Matches the header with columns.
     pub fn bind(&mut self, columns: &[Option<String>]) {
         let binding = FieldMapping::new(&sample::distinct_names(&self.header), &[], columns);
-        let field = |column: usize| binding.source_of(column).filter(|(_, path)| path.is_empty()).map(|(field, _)| (column, field));
+        let field = |column: usize| {
+            binding
+                .source_of(column)
+                .filter(|(_, path)| path.is_empty())
+                .map(|(field, _)| (column, field))
+        };
         self.mapping = (0..columns.len()).filter_map(field).collect();
     }
 
@@ -215,13 +242,22 @@ impl CsvDecoder {
             if !field.quoted && raw == self.format.null {
                 row.set_by(*column, |column| column.push_null())?;
             } else {
-                let value = if field.escaped { unescape(raw, self.format.quote, &mut self.unescaped) } else { raw };
+                let value = if field.escaped {
+                    unescape(raw, self.format.quote, &mut self.unescaped)
+                } else {
+                    raw
+                };
                 let set = match &locale {
-                    Some(locale) => row.set_by(*column, |column| column.push_localized(value, locale)),
+                    Some(locale) => {
+                        row.set_by(*column, |column| column.push_localized(value, locale))
+                    }
                     None => row.set_text(*column, value),
                 };
                 match set {
-                    Err(_) if value.trim_ascii().is_empty() && row.column(*column).rejects_blanks() => {
+                    Err(_)
+                        if value.trim_ascii().is_empty()
+                            && row.column(*column).rejects_blanks() =>
+                    {
                         row.set_by(*column, |column| column.push_null())?
                     }
                     other => other?,
@@ -232,7 +268,11 @@ impl CsvDecoder {
     }
 
     /// Fills a row from a message that holds one record.
-    pub(crate) fn fill_message(&mut self, message: &[u8], row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
+    pub(crate) fn fill_message(
+        &mut self,
+        message: &[u8],
+        row: &mut RowBuilder<'_>,
+    ) -> Result<(), RecordError> {
         let message = message.strip_prefix(crate::transcode::BYTE_ORDER_MARK).unwrap_or(message);
         let why = match self.split(message, true) {
             CsvSplit::Record { len, .. } if len == message.len() => return self.fill(message, row),
@@ -247,11 +287,18 @@ impl CsvDecoder {
     fn wrong_width(&mut self, text: &[u8]) -> Error {
         let (found, width) = (self.fields.len(), self.width);
         let record = &text[..self.fields[found - 1].end];
-        let splits_right = |other: &u8| width > 1 && *other != self.format.delimiter && record.split(|byte| byte == other).count() == width;
+        let splits_right = |other: &u8| {
+            width > 1
+                && *other != self.format.delimiter
+                && record.split(|byte| byte == other).count() == width
+        };
         let other = DELIMITERS.into_iter().find(splits_right);
         let message = match found < width {
             true => format!("missing data: the record has {found} of {width} fields"),
-            false => format!("extra data after the last of {width} fields: \"{}\"", crate::convert::shown(self.value(text, width))),
+            false => format!(
+                "extra data after the last of {width} fields: \"{}\"",
+                crate::convert::shown(self.value(text, width))
+            ),
         };
         let error = Error::user(SqlState::BAD_COPY_FORMAT, message);
         match other {
@@ -268,11 +315,17 @@ impl CsvDecoder {
 }
 
 fn delimiter_hint(delimiter: u8) -> String {
-    format!("The delimiter seems to be '{0}': write delimiter = '{0}' after ENCODE CSV.", delimiter.escape_ascii())
+    format!(
+        "The delimiter seems to be '{0}': write delimiter = '{0}' after ENCODE CSV.",
+        delimiter.escape_ascii()
+    )
 }
 
 /// Hands over the fields of each record of a text: commas, double quotes, an empty unquoted field is `None`. Blank lines are left out.
-pub fn each_record<E: From<Error>>(text: &str, mut take: impl FnMut(Vec<Option<String>>) -> Result<(), E>) -> Result<(), E> {
+pub fn each_record<E: From<Error>>(
+    text: &str,
+    mut take: impl FnMut(Vec<Option<String>>) -> Result<(), E>,
+) -> Result<(), E> {
     let mut decoder = CsvDecoder::new(CsvFormat::default(), &[]);
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text).as_bytes();
     let mut records = 0;
@@ -280,17 +333,26 @@ pub fn each_record<E: From<Error>>(text: &str, mut take: impl FnMut(Vec<Option<S
         let len = match decoder.split(rest, true) {
             CsvSplit::Record { len, .. } => len,
             CsvSplit::Malformed { why, .. } => {
-                return Err(Error::user(SqlState::BAD_COPY_FORMAT, format!("CSV record {}: {why}", records + 1)).into());
+                return Err(Error::user(
+                    SqlState::BAD_COPY_FORMAT,
+                    format!("CSV record {}: {why}", records + 1),
+                )
+                .into());
             }
-            CsvSplit::Incomplete => return Err(Error::internal("the last CSV record does not end").into()),
+            CsvSplit::Incomplete => {
+                return Err(Error::internal("the last CSV record does not end").into());
+            }
         };
         if !decoder.is_blank() {
             let field = |at: usize| {
-                let is_null = !decoder.fields[at].quoted && decoder.fields[at].start == decoder.fields[at].end;
+                let is_null = !decoder.fields[at].quoted
+                    && decoder.fields[at].start == decoder.fields[at].end;
                 (at, is_null)
             };
             let fields: Vec<(usize, bool)> = (0..decoder.fields.len()).map(field).collect();
-            let text = |(at, is_null): (usize, bool)| (!is_null).then(|| String::from_utf8_lossy(decoder.value(rest, at)).into_owned());
+            let text = |(at, is_null): (usize, bool)| {
+                (!is_null).then(|| String::from_utf8_lossy(decoder.value(rest, at)).into_owned())
+            };
             take(fields.into_iter().map(text).collect())?;
             records += 1;
         }
@@ -301,7 +363,13 @@ pub fn each_record<E: From<Error>>(text: &str, mut take: impl FnMut(Vec<Option<S
 
 /// Finds the closing quote of the field whose opening quote is at `start`, and whether doubled quotes are inside; counts line breaks.
 /// A quote at the text's very end counts as closing: the caller waits for more text there unless it is the last.
-fn quoted_end(text: &[u8], start: usize, quote: u8, newline: u8, lines: &mut u64) -> Option<(usize, bool)> {
+fn quoted_end(
+    text: &[u8],
+    start: usize,
+    quote: u8,
+    newline: u8,
+    lines: &mut u64,
+) -> Option<(usize, bool)> {
     let (mut i, mut escaped) = (start + 1, false);
     while i < text.len() {
         if text[i] == quote {
@@ -353,7 +421,9 @@ mod tests {
                 }
                 CsvSplit::Record { len, lines } => {
                     let n = decoder.fields.len();
-                    let values: Vec<_> = (0..n).map(|i| String::from_utf8_lossy(decoder.value(rest, i)).into_owned()).collect();
+                    let values: Vec<_> = (0..n)
+                        .map(|i| String::from_utf8_lossy(decoder.value(rest, i)).into_owned())
+                        .collect();
                     out.push(format!("{lines}:{}", values.join("|")));
                     at += len;
                 }
@@ -369,7 +439,10 @@ mod tests {
     #[test]
     fn records_and_fields_are_found() {
         assert_eq!(records("a,b\r\nc,\n", false), ["1:a|b", "1:c|"]);
-        assert_eq!(records("\"x\ny\",\"say \"\"hi\"\"\"\nz,1\n", false), ["2:x\ny|say \"hi\"", "1:z|1"]);
+        assert_eq!(
+            records("\"x\ny\",\"say \"\"hi\"\"\"\nz,1\n", false),
+            ["2:x\ny|say \"hi\"", "1:z|1"]
+        );
         assert_eq!(records("a,b", false), ["incomplete"]);
         assert_eq!(records("a,b", true), ["1:a|b"]);
         assert_eq!(records("a,\"b\"", false), ["incomplete"]);
@@ -394,7 +467,10 @@ mod tests {
             });
             read.map(|()| records).map_err(|e| e.to_string())
         };
-        assert_eq!(read("a,b\r\n1,\"x, \"\"y\"\"\nz\"\n\n,\"\"\n").unwrap(), ["a|b", "1|x, \"y\"\nz", "NULL|"]);
+        assert_eq!(
+            read("a,b\r\n1,\"x, \"\"y\"\"\nz\"\n\n,\"\"\n").unwrap(),
+            ["a|b", "1|x, \"y\"\nz", "NULL|"]
+        );
         assert_eq!(read("\u{feff}a,b\n1,").unwrap(), ["a|b", "1|NULL"]);
         assert_eq!(read("").unwrap(), Vec::<String>::new());
         assert!(read("\"a").unwrap_err().contains("unterminated"));
@@ -403,7 +479,10 @@ mod tests {
 
     #[test]
     fn a_stray_quote_costs_its_own_line() {
-        assert_eq!(records("\"open,1\nb,2\nc,3\n", true), ["unterminated quoted field", "1:b|2", "1:c|3"]);
+        assert_eq!(
+            records("\"open,1\nb,2\nc,3\n", true),
+            ["unterminated quoted field", "1:b|2", "1:c|3"]
+        );
         assert_eq!(records("\"a\"x,1\nb,2\n", true), ["text after a closing quote", "1:b|2"]);
         assert_eq!(records("\"open,1\nb,2\n", false), ["incomplete"]);
     }

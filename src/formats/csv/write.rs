@@ -32,7 +32,8 @@ impl CsvWriter {
 
     /// The lines of a batch.
     pub fn rows(&self, batch: &RecordBatch, out: &mut Vec<u8>) {
-        let columns: Vec<TextColumn> = batch.columns().iter().map(|c| TextColumn::new(c.as_ref())).collect();
+        let columns: Vec<TextColumn> =
+            batch.columns().iter().map(|c| TextColumn::new(c.as_ref())).collect();
         let mut text = vec![];
         for row in 0..batch.num_rows() {
             watchdog::safepoint();
@@ -52,8 +53,11 @@ impl CsvWriter {
     fn field(&self, text: &[u8], is_text: bool, out: &mut Vec<u8>) {
         let is_escaped = self.escapes_formulas && is_text && is_formula(text);
         // Where spreadsheets split at semicolons or tabs, a formula could start after one.
-        let needs_quotes =
-            |b: &u8| matches!(b, b'"' | b'\n' | b'\r') || *b == self.delimiter || self.escapes_formulas && matches!(b, b';' | b'\t');
+        let needs_quotes = |b: &u8| {
+            matches!(b, b'"' | b'\n' | b'\r')
+                || *b == self.delimiter
+                || self.escapes_formulas && matches!(b, b';' | b'\t')
+        };
         if !is_escaped && !text.is_empty() && !text.iter().any(needs_quotes) {
             return out.extend_from_slice(text);
         }
@@ -71,7 +75,9 @@ impl CsvWriter {
 fn is_formula(text: &[u8]) -> bool {
     let start = text.trim_ascii_start();
     matches!(text.first(), Some(b'\t' | b'\r' | b'\n'))
-        || ["=", "+", "-", "@", "＝", "＋", "－", "＠"].iter().any(|sign| start.starts_with(sign.as_bytes()))
+        || ["=", "+", "-", "@", "＝", "＋", "－", "＠"]
+            .iter()
+            .any(|sign| start.starts_with(sign.as_bytes()))
 }
 
 #[cfg(test)]
@@ -91,15 +97,28 @@ mod tests {
     fn rows_are_written() {
         let batch = crate::testing::sample().project(&[0, 2, 3]).unwrap();
         let text = written(CsvWriter::default(), &["i", "a b", "c,d"], &batch);
-        assert_eq!(text, "i,a b,\"c,d\"\n9223372036854775807,10.50,\"a \"\"b\"\", c\n\"\n,-0.01,é\n");
+        assert_eq!(
+            text,
+            "i,a b,\"c,d\"\n9223372036854775807,10.50,\"a \"\"b\"\", c\n\"\n,-0.01,é\n"
+        );
     }
 
     #[test]
     fn formulas_stay_text_on_request() {
         let texts = Arc::new(StringArray::from(vec!["=1+1", " @x", "a=b"])) as ArrayRef;
-        let batch = RecordBatch::try_from_iter([("t", texts), ("n", Arc::new(Int32Array::from(vec![-1, 2, 3])) as ArrayRef)]).unwrap();
+        let batch = RecordBatch::try_from_iter([
+            ("t", texts),
+            ("n", Arc::new(Int32Array::from(vec![-1, 2, 3])) as ArrayRef),
+        ])
+        .unwrap();
         let writer = CsvWriter { escapes_formulas: true, ..CsvWriter::default() };
-        assert_eq!(written(writer, &["=t", "n"], &batch), "\"'=t\",n\n\"'=1+1\",-1\n\"' @x\",2\na=b,3\n");
-        assert_eq!(written(CsvWriter::default(), &["=t", "n"], &batch), "=t,n\n=1+1,-1\n @x,2\na=b,3\n");
+        assert_eq!(
+            written(writer, &["=t", "n"], &batch),
+            "\"'=t\",n\n\"'=1+1\",-1\n\"' @x\",2\na=b,3\n"
+        );
+        assert_eq!(
+            written(CsvWriter::default(), &["=t", "n"], &batch),
+            "=t,n\n=1+1,-1\n @x,2\na=b,3\n"
+        );
     }
 }

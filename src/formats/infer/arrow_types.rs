@@ -22,14 +22,19 @@ fn sql_type(field: &Field) -> String {
         (_, T::UInt64) => "numeric(20,0)",
         (_, T::Float16 | T::Float32) => "real",
         (_, T::Float64) => "double precision",
-        (_, T::Decimal32(p, s) | T::Decimal64(p, s) | T::Decimal128(p, s) | T::Decimal256(p, s)) => return format!("numeric({p},{s})"),
+        (
+            _,
+            T::Decimal32(p, s) | T::Decimal64(p, s) | T::Decimal128(p, s) | T::Decimal256(p, s),
+        ) => return format!("numeric({p},{s})"),
         (_, T::Utf8 | T::LargeUtf8 | T::Utf8View) => "text",
         (_, T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_)) => "bytea",
         (_, T::Date32 | T::Date64) => "date",
         (_, T::Time32(_) | T::Time64(_)) => "time",
         (_, T::Timestamp(_, None)) => "timestamp",
         (_, T::Timestamp(_, Some(_))) => "timestamptz",
-        (_, T::Dictionary(_, values)) => return sql_type(&field.clone().with_data_type(T::clone(values))),
+        (_, T::Dictionary(_, values)) => {
+            return sql_type(&field.clone().with_data_type(T::clone(values)));
+        }
         (_, T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _))
             if !item.data_type().is_nested() && !item.data_type().is_null() =>
         {

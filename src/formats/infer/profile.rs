@@ -8,12 +8,15 @@ use eddyline_types::time_parse::{parse_time, parse_timestamp};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 
-const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const MONTHS: [&str; 12] =
+    ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 /// Longer text is not tried as a date or a number.
 const MAX_SCALAR_BYTES: usize = 80;
 /// Each type holds the values of those before it.
-const WIDENINGS: [&[&str]; 2] =
-    [&["smallint", "integer", "bigint", "real", "double precision", "numeric"], &["date", "timestamp", "timestamptz"]];
+const WIDENINGS: [&[&str]; 2] = [
+    &["smallint", "integer", "bigint", "real", "double precision", "numeric"],
+    &["date", "timestamp", "timestamptz"],
+];
 
 #[derive(Default)]
 pub(crate) struct FieldProfile {
@@ -36,7 +39,8 @@ pub(crate) struct FieldProfile {
 
 /// Zip codes and phone numbers would lose their zeros and their plus sign, and `12E4` is more often a code than a number.
 fn is_code(text: &str) -> bool {
-    let is_phone = text.strip_prefix('+').is_some_and(|rest| rest.len() > 7 && !rest.contains(['.', ',']));
+    let is_phone =
+        text.strip_prefix('+').is_some_and(|rest| rest.len() > 7 && !rest.contains(['.', ',']));
     matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..])
         || is_phone
         || text.parse::<std::net::Ipv4Addr>().is_ok()
@@ -46,19 +50,31 @@ fn is_code(text: &str) -> bool {
 fn temporal_type(text: &str) -> Option<&'static str> {
     let lower = text.to_ascii_lowercase();
     let is_iso = matches!(text.as_bytes(), [b'0'..=b'9', _, _, _, mark @ (b'-' | b'/' | b'.'), _, a, b, ..] if a == mark || b == mark);
-    let zone = lower.split_once(':').map(|(_, rest)| rest.trim_start_matches(|c: char| c.is_ascii_digit() || ":. ".contains(c)));
+    let zone = lower.split_once(':').map(|(_, rest)| {
+        rest.trim_start_matches(|c: char| c.is_ascii_digit() || ":. ".contains(c))
+    });
     let has_zone = zone.is_some_and(|zone| !["", "am", "pm"].contains(&zone));
-    if !is_iso && day_and_month(text.as_bytes()).is_none() && !MONTHS.iter().any(|month| lower.contains(month)) {
+    if !is_iso
+        && day_and_month(text.as_bytes()).is_none()
+        && !MONTHS.iter().any(|month| lower.contains(month))
+    {
         let is_clock = matches!(text.as_bytes(), [_, b':', _, _, ..] | [_, _, b':', _, _, ..]);
-        return (is_clock && !has_zone && parse_time(&DataType::Utf8, text).is_ok()).then_some("time");
+        return (is_clock && !has_zone && parse_time(&DataType::Utf8, text).is_ok())
+            .then_some("time");
     }
-    [DateOrder::Mdy, DateOrder::Dmy].into_iter().find(|order| order.scope(|| parse_timestamp(&DataType::Utf8, text, None)).is_ok())?;
+    [DateOrder::Mdy, DateOrder::Dmy]
+        .into_iter()
+        .find(|order| order.scope(|| parse_timestamp(&DataType::Utf8, text, None)).is_ok())?;
     Some(if has_zone { "timestamptz" } else { zone.map_or("date", |_| "timestamp") })
 }
 
 fn wider<'t>(a: &'t str, b: &'t str) -> Option<&'t str> {
     let rank = |chain: &[&str], of: &str| chain.iter().position(|known| *known == of);
-    if a == b { Some(a) } else { WIDENINGS.iter().find_map(|chain| Some(chain[rank(chain, a)?.max(rank(chain, b)?)])) }
+    if a == b {
+        Some(a)
+    } else {
+        WIDENINGS.iter().find_map(|chain| Some(chain[rank(chain, a)?.max(rank(chain, b)?)]))
+    }
 }
 
 impl FieldProfile {
@@ -73,7 +89,10 @@ impl FieldProfile {
 
     /// Returns whether the text is a number in any of the styles.
     fn try_number(&mut self, text: &str, styles: &[TextLocale]) -> bool {
-        if styles.is_empty() || is_code(text) || !text.starts_with(|c: char| c.is_ascii_digit() || "+-.,".contains(c)) {
+        if styles.is_empty()
+            || is_code(text)
+            || !text.starts_with(|c: char| c.is_ascii_digit() || "+-.,".contains(c))
+        {
             return false;
         }
         if text.parse::<i64>().is_ok() {
@@ -82,7 +101,10 @@ impl FieldProfile {
         let mut invalid = 0u8;
         for (at, style) in styles.iter().enumerate() {
             match style.plain_number(text) {
-                Some(plain) => self.wide_styles |= u8::from(plain.parse::<i64>().is_err() || text.ends_with('.')) << at,
+                Some(plain) => {
+                    self.wide_styles |=
+                        u8::from(plain.parse::<i64>().is_err() || text.ends_with('.')) << at
+                }
                 None => invalid |= 1 << at,
             }
         }
@@ -140,15 +162,22 @@ impl FieldProfile {
     /// An empty type stands for a column of nulls.
     pub fn declare(&mut self, of: String) -> Result<()> {
         self.is_kept = true;
-        let Some(known) = self.declared.as_ref().filter(|known| **known != of && !of.is_empty()) else {
+        let Some(known) = self.declared.as_ref().filter(|known| **known != of && !of.is_empty())
+        else {
             self.declared = self.declared.take().or(Some(of).filter(|of| !of.is_empty()));
             return Ok(());
         };
-        let [a, b] = [known, &of].map(|name| name.split('(').next().unwrap_or_default().to_lowercase());
-        let conflict =
-            || Error::user(SqlState::DATATYPE_MISMATCH, format!("column \"{}\" is {known} in one file and {of} in another", self.name));
+        let [a, b] =
+            [known, &of].map(|name| name.split('(').next().unwrap_or_default().to_lowercase());
+        let conflict = || {
+            Error::user(
+                SqlState::DATATYPE_MISMATCH,
+                format!("column \"{}\" is {known} in one file and {of} in another", self.name),
+            )
+        };
         // A `real` would round large integers.
-        self.declared = Some(wider(&a, &b).ok_or_else(conflict)?.replace("real", "double precision"));
+        self.declared =
+            Some(wider(&a, &b).ok_or_else(conflict)?.replace("real", "double precision"));
         Ok(())
     }
 
@@ -161,7 +190,8 @@ impl FieldProfile {
     pub fn could_hold(&self, text: &str, styles: &[TextLocale]) -> Option<bool> {
         let mut other = FieldProfile::default();
         other.add_text(text, styles);
-        (self.common_kind() != "text" && !text.is_empty()).then(|| wider(self.common_kind(), other.common_kind()).is_some())
+        (self.common_kind() != "text" && !text.is_empty())
+            .then(|| wider(self.common_kind(), other.common_kind()).is_some())
     }
 
     /// Its type, if all values are numbers in a style.
@@ -181,23 +211,52 @@ impl FieldProfile {
     /// The value that makes a column text, if most have another type.
     pub fn why_text(&self) -> Option<String> {
         if self.kinds.get("text").is_some_and(|(count, _)| *count == self.quoted_numbers) {
-            return Some(format!("column \"{}\" is text, because its numbers are in quotes", self.name));
+            return Some(format!(
+                "column \"{}\" is text, because its numbers are in quotes",
+                self.name
+            ));
         }
-        let (usual, _) = self.kinds.iter().rev().max_by_key(|(_, (count, _))| count).filter(|(kind, _)| **kind != "text")?;
-        let odd =
-            self.kinds.iter().find(|(kind, _)| wider(kind, usual).is_none()).map_or(&self.styled_example, |(_, (_, example))| example);
-        Some(format!("column \"{}\" is text, not {usual}, because of the value \"{odd}\"", self.name))
+        let (usual, _) = self
+            .kinds
+            .iter()
+            .rev()
+            .max_by_key(|(_, (count, _))| count)
+            .filter(|(kind, _)| **kind != "text")?;
+        let odd = self
+            .kinds
+            .iter()
+            .find(|(kind, _)| wider(kind, usual).is_none())
+            .map_or(&self.styled_example, |(_, (_, example))| example);
+        Some(format!(
+            "column \"{}\" is text, not {usual}, because of the value \"{odd}\"",
+            self.name
+        ))
     }
 
     /// A remark on numbers that may stand for dates.
     pub fn serial_date_note(&self) -> Option<String> {
-        let is_about_time = self.name.split('_').any(|word| ["date", "day", "time", "timestamp", "at"].contains(&word));
-        self.kinds.get("numeric")?.1.parse::<f64>().ok().filter(|days| is_about_time && (20_000.0..60_000.0).contains(days))?;
-        Some(format!("column \"{}\" may hold spreadsheet dates, which count days from 1899-12-30", self.name))
+        let is_about_time = self
+            .name
+            .split('_')
+            .any(|word| ["date", "day", "time", "timestamp", "at"].contains(&word));
+        self.kinds
+            .get("numeric")?
+            .1
+            .parse::<f64>()
+            .ok()
+            .filter(|days| is_about_time && (20_000.0..60_000.0).contains(days))?;
+        Some(format!(
+            "column \"{}\" may hold spreadsheet dates, which count days from 1899-12-30",
+            self.name
+        ))
     }
 
     pub fn ambiguous_number(&self) -> Error {
-        let message = format!("the separator is ambiguous in \"{}\" of column \"{}\"", self.styled_example, self.name);
-        Error::user(SqlState::INVALID_TEXT, message).with_hint("Set the option decimal_separator to '.' or ','.")
+        let message = format!(
+            "the separator is ambiguous in \"{}\" of column \"{}\"",
+            self.styled_example, self.name
+        );
+        Error::user(SqlState::INVALID_TEXT, message)
+            .with_hint("Set the option decimal_separator to '.' or ','.")
     }
 }

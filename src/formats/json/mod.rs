@@ -57,10 +57,20 @@ impl JsonReader {
     ///
     /// `names` are the columns. If they ask for nothing but `schema` and `payload`, the envelope itself is the row.
     #[inline]
-    pub fn open<'a>(&mut self, bytes: &'a [u8], names: &[Option<String>]) -> Result<Option<JsonRecord<'a>>> {
+    pub fn open<'a>(
+        &mut self,
+        bytes: &'a [u8],
+        names: &[Option<String>],
+    ) -> Result<Option<JsonRecord<'a>>> {
         let text = text(bytes)?;
-        let mut record = JsonRecord { text, schema: None, producer: JsonProducer::Any, options: self.options };
-        let start = text.as_bytes().trim_ascii_start().strip_prefix(b"{").unwrap_or_default().trim_ascii_start();
+        let mut record =
+            JsonRecord { text, schema: None, producer: JsonProducer::Any, options: self.options };
+        let start = text
+            .as_bytes()
+            .trim_ascii_start()
+            .strip_prefix(b"{")
+            .unwrap_or_default()
+            .trim_ascii_start();
         if !start.starts_with(b"\"schema\"") && !start.starts_with(b"\"payload\"") {
             return Ok(Some(record));
         }
@@ -79,9 +89,15 @@ impl JsonReader {
             },
         )?;
         let schema = match members {
-            [Some((RawJson::Object(schema), _)), Some(_)] if !has_others => Some(self.schema(schema)).filter(|schema| schema.is_declared),
+            [Some((RawJson::Object(schema), _)), Some(_)] if !has_others => {
+                Some(self.schema(schema)).filter(|schema| schema.is_declared)
+            }
             // What Debezium writes as a tombstone, and Kafka Connect for data without a schema.
-            [Some((RawJson::Null, _)), Some((RawJson::Null | RawJson::Object(_), _))] if !has_others => None,
+            [Some((RawJson::Null, _)), Some((RawJson::Null | RawJson::Object(_), _))]
+                if !has_others =>
+            {
+                None
+            }
             _ => return Ok(Some(record)),
         };
         if schema.is_none() && matches!(members[0], Some((RawJson::Object(_), _))) {
@@ -89,7 +105,9 @@ impl JsonReader {
         }
         scanner.end()?;
         record.schema = schema;
-        Ok(members[1].filter(|(value, _)| *value != RawJson::Null).map(|(_, text)| JsonRecord { text, ..record }))
+        Ok(members[1]
+            .filter(|(value, _)| *value != RawJson::Null)
+            .map(|(_, text)| JsonRecord { text, ..record }))
     }
 
     pub(crate) fn schema(&mut self, text: &str) -> Arc<ConnectType> {
@@ -110,7 +128,9 @@ impl JsonRecord<'_> {
         if scanner.peek() != Some(b'{') {
             // Prefer the syntax error if the text is not JSON at all.
             let error = scanner.value(0).and_then(|_| scanner.end()).err();
-            return Err(record_error(error.unwrap_or_else(|| syntax("a record must hold one JSON object"))));
+            return Err(record_error(
+                error.unwrap_or_else(|| syntax("a record must hold one JSON object")),
+            ));
         }
         self.fields(&mut scanner, row, self.schema.as_deref(), "")?;
         scanner.end().map_err(record_error)
@@ -133,9 +153,16 @@ impl JsonRecord<'_> {
     }
 
     /// Gives one column the whole value.
-    pub(crate) fn fill_column(&self, row: &mut RowBuilder<'_>, at: usize) -> Result<(), RecordError> {
+    pub(crate) fn fill_column(
+        &self,
+        row: &mut RowBuilder<'_>,
+        at: usize,
+    ) -> Result<(), RecordError> {
         let mut scanner = JsonScanner::new(self.text);
-        let value = scanner.value(0).and_then(|value| scanner.end().map(|()| value)).map_err(record_error)?;
+        let value = scanner
+            .value(0)
+            .and_then(|value| scanner.end().map(|()| value))
+            .map_err(record_error)?;
         self.set(row, at, value, self.schema.as_deref())
     }
 
@@ -147,15 +174,21 @@ impl JsonRecord<'_> {
         schema: Option<&ConnectType>,
         prefix: &str,
     ) -> Result<(), RecordError> {
-        let is_plain =
-            schema.is_none() && self.producer == JsonProducer::Any && self.options == JsonOptions::default() && !row.has_placeholder();
+        let is_plain = schema.is_none()
+            && self.producer == JsonProducer::Any
+            && self.options == JsonOptions::default()
+            && !row.has_placeholder();
         let (mut hint, mut position) = (0, 0);
         // A key with a dot wins over a path of the same spelling, in either order.
         let mut dotted = Vec::new();
         scanner.each_field(record_error, |key, value, _| {
             let declared = schema.and_then(|schema| schema.field(&key, position)).map(Arc::as_ref);
             position += 1;
-            let found = if prefix.is_empty() { row.find(&key, hint) } else { row.find(&format!("{prefix}{key}"), hint) };
+            let found = if prefix.is_empty() {
+                row.find(&key, hint)
+            } else {
+                row.find(&format!("{prefix}{key}"), hint)
+            };
             if let Some((at, is_exact)) = found {
                 hint = at + 1;
                 if row.has_paths() && is_exact && key.contains('.') && row.wants(at) {
@@ -163,8 +196,12 @@ impl JsonRecord<'_> {
                 }
                 match value {
                     _ if !row.wants(at) || !is_exact && row.has(at) => {}
-                    RawJson::Number(text) if is_plain => row.set_by(at, |column| column.push_number(text))?,
-                    RawJson::Text(text, false) if is_plain && !is_json(row.column(at).data_type()) => {
+                    RawJson::Number(text) if is_plain => {
+                        row.set_by(at, |column| column.push_number(text))?
+                    }
+                    RawJson::Text(text, false)
+                        if is_plain && !is_json(row.column(at).data_type()) =>
+                    {
                         row.set_by(at, |column| column.push_str(text))?;
                     }
                     _ => self.set(row, at, value, declared)?,
@@ -172,24 +209,53 @@ impl JsonRecord<'_> {
             } else {
                 row.note_unused(prefix, &key);
             }
-            if row.has_paths() { self.below(row, &format!("{prefix}{key}."), value, declared) } else { Ok(()) }
+            if row.has_paths() {
+                self.below(row, &format!("{prefix}{key}."), value, declared)
+            } else {
+                Ok(())
+            }
         })?;
         dotted.into_iter().try_for_each(|(at, value, declared)| self.set(row, at, value, declared))
     }
 
     /// Fills the columns whose names are paths into a value.
-    fn below(&self, row: &mut RowBuilder<'_>, prefix: &str, value: RawJson<'_>, schema: Option<&ConnectType>) -> Result<(), RecordError> {
-        let is_below =
-            |name: &Option<String>| name.as_ref().and_then(|name| name.get(..prefix.len())).is_some_and(|s| s.eq_ignore_ascii_case(prefix));
-        let mut columns = row.names().iter().enumerate().filter(|(_, name)| is_below(name)).map(|(at, _)| at).peekable();
+    fn below(
+        &self,
+        row: &mut RowBuilder<'_>,
+        prefix: &str,
+        value: RawJson<'_>,
+        schema: Option<&ConnectType>,
+    ) -> Result<(), RecordError> {
+        let is_below = |name: &Option<String>| {
+            name.as_ref()
+                .and_then(|name| name.get(..prefix.len()))
+                .is_some_and(|s| s.eq_ignore_ascii_case(prefix))
+        };
+        let mut columns = row
+            .names()
+            .iter()
+            .enumerate()
+            .filter(|(_, name)| is_below(name))
+            .map(|(at, _)| at)
+            .peekable();
         match value {
-            RawJson::Object(text) if columns.peek().is_some() => self.fields(&mut JsonScanner::new(text), row, schema, prefix),
-            RawJson::Null => columns.try_for_each(|at| if row.wants(at) && !row.has(at) { row.set(at, &Datum::Null) } else { Ok(()) }),
+            RawJson::Object(text) if columns.peek().is_some() => {
+                self.fields(&mut JsonScanner::new(text), row, schema, prefix)
+            }
+            RawJson::Null => columns.try_for_each(|at| {
+                if row.wants(at) && !row.has(at) { row.set(at, &Datum::Null) } else { Ok(()) }
+            }),
             _ => Ok(()),
         }
     }
 
-    fn set(&self, row: &mut RowBuilder<'_>, at: usize, value: RawJson<'_>, schema: Option<&ConnectType>) -> Result<(), RecordError> {
+    fn set(
+        &self,
+        row: &mut RowBuilder<'_>,
+        at: usize,
+        value: RawJson<'_>,
+        schema: Option<&ConnectType>,
+    ) -> Result<(), RecordError> {
         let column = row.column(at);
         let datum = Datum::of_json(value).and_then(|datum| match schema {
             Some(schema) => Ok(untyped::as_document(schema.apply(datum)?, column, self.producer)),
@@ -198,9 +264,13 @@ impl JsonRecord<'_> {
         let datum = datum.map_err(|error| column.problem(error))?;
         match &datum {
             Datum::Quoted(text)
-                if self.options.locale != TextLocale::default() && column.rejects_blanks() && !row.is_placeholder(&datum) =>
+                if self.options.locale != TextLocale::default()
+                    && column.rejects_blanks()
+                    && !row.is_placeholder(&datum) =>
             {
-                row.set_by(at, |column| column.push_localized(text.as_bytes(), &self.options.locale))
+                row.set_by(at, |column| {
+                    column.push_localized(text.as_bytes(), &self.options.locale)
+                })
             }
             _ => row.set(at, &datum),
         }
@@ -217,8 +287,14 @@ impl<'a> JsonRecord<'a> {
         scanner.each_field(
             |error| error,
             |key, value, _| {
-                let declared = self.schema.as_ref().and_then(|schema| schema.field(&key, members.len()));
-                members.push((key.into_owned(), declared.into_iter().try_fold(Datum::of_json(value)?, |datum, of| of.apply(datum))?));
+                let declared =
+                    self.schema.as_ref().and_then(|schema| schema.field(&key, members.len()));
+                members.push((
+                    key.into_owned(),
+                    declared
+                        .into_iter()
+                        .try_fold(Datum::of_json(value)?, |datum, of| of.apply(datum))?,
+                ));
                 Ok(())
             },
         )?;
@@ -235,11 +311,22 @@ impl<'a> JsonRecord<'a> {
 #[inline]
 pub fn text(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes.strip_prefix(crate::transcode::BYTE_ORDER_MARK).unwrap_or(bytes))
-        .map_err(|e| Error::user(SqlState("22021"), format!("invalid byte sequence for encoding \"UTF8\" at byte {}", e.valid_up_to() + 1)))
+        .map_err(|e| {
+            Error::user(
+                SqlState("22021"),
+                format!(
+                    "invalid byte sequence for encoding \"UTF8\" at byte {}",
+                    e.valid_up_to() + 1
+                ),
+            )
+        })
 }
 
 /// Calls `take` with each element of the array that is next, and with its text.
-pub fn each_item<'a>(scanner: &mut JsonScanner<'a>, mut take: impl FnMut(RawJson<'a>, std::ops::Range<usize>) -> Result<()>) -> Result<()> {
+pub fn each_item<'a>(
+    scanner: &mut JsonScanner<'a>,
+    mut take: impl FnMut(RawJson<'a>, std::ops::Range<usize>) -> Result<()>,
+) -> Result<()> {
     scanner.peek();
     scanner.at += 1;
     let mut is_over = scanner.peek() == Some(b']');
@@ -273,7 +360,10 @@ pub fn elements(text: &str) -> Result<Vec<&str>> {
 }
 
 /// The values of some fields of an object, as they are written; those that are null or missing are `None`.
-pub fn raw_fields<'a, const N: usize>(text: &'a str, names: [&str; N]) -> Result<[Option<&'a str>; N]> {
+pub fn raw_fields<'a, const N: usize>(
+    text: &'a str,
+    names: [&str; N],
+) -> Result<[Option<&'a str>; N]> {
     let mut found = [None; N];
     let mut scanner = JsonScanner::new(text);
     if scanner.peek() != Some(b'{') {
@@ -300,11 +390,15 @@ mod tests {
     use eddyline_protocol::ColumnDef;
 
     fn columns() -> RowBatchBuilder {
-        RowBatchBuilder::new(&[ColumnDef::new("id", DataType::Int32), ColumnDef::new("name", DataType::Utf8)], &Default::default())
+        RowBatchBuilder::new(
+            &[ColumnDef::new("id", DataType::Int32), ColumnDef::new("name", DataType::Utf8)],
+            &Default::default(),
+        )
     }
 
     fn decode_line(line: &[u8], columns: &mut RowBatchBuilder) -> Result<(), RecordError> {
-        let record = JsonReader::default().open(line, columns.names()).map_err(record_error)?.unwrap();
+        let record =
+            JsonReader::default().open(line, columns.names()).map_err(record_error)?.unwrap();
         columns.append(|row| record.fill(row))
     }
 
@@ -312,22 +406,29 @@ mod tests {
         let mut columns = columns();
         decode_line(line.as_bytes(), &mut columns).map_err(|(e, _)| e.to_string())?;
         let batch = columns.finish().unwrap();
-        let (id, name) = (batch.column(0).as_primitive::<Int32Type>(), batch.column(1).as_string::<i32>());
+        let (id, name) =
+            (batch.column(0).as_primitive::<Int32Type>(), batch.column(1).as_string::<i32>());
         Ok((id.iter().next().unwrap(), name.iter().next().unwrap().map(str::to_owned)))
     }
 
     #[test]
     fn a_dotted_key_wins_over_a_path() {
-        let mut columns = RowBatchBuilder::new(&[ColumnDef::new("a.b", DataType::Int32)], &Default::default());
+        let mut columns =
+            RowBatchBuilder::new(&[ColumnDef::new("a.b", DataType::Int32)], &Default::default());
         for line in [r#"{"a.b":1,"a":{"b":2}}"#, r#"{"a":{"b":2},"a.b":1}"#, r#"{"a":{"b":2}}"#] {
             decode_line(line.as_bytes(), &mut columns).unwrap();
         }
-        assert_eq!(columns.finish().unwrap().column(0).as_primitive::<Int32Type>().values(), &[1, 1, 2]);
+        assert_eq!(
+            columns.finish().unwrap().column(0).as_primitive::<Int32Type>().values(),
+            &[1, 1, 2]
+        );
     }
 
     #[test]
     fn objects_become_rows() {
-        let good = |line: &str, id: Option<i32>, name: Option<&str>| assert_eq!(row(line), Ok((id, name.map(str::to_owned))), "{line}");
+        let good = |line: &str, id: Option<i32>, name: Option<&str>| {
+            assert_eq!(row(line), Ok((id, name.map(str::to_owned))), "{line}")
+        };
         good(r#"{"id":1,"name":"a"}"#, Some(1), Some("a"));
         good(r#" { "name" : "\u00e9\ud83d\ude00\n\"" , "ID" : 6.0 } "#, Some(6), Some("é😀\n\""));
         good(r#"{"id":"12","name":12.50}"#, Some(12), Some("12.50"));
@@ -365,6 +466,12 @@ mod tests {
         }
         let deep = format!("{{\"x\":{}1{}}}", "[".repeat(1000), "]".repeat(1000));
         assert!(row(&deep).unwrap_err().contains("nested deeper"));
-        assert!(decode_line(b"{\"name\":\"\xff\"}", &mut columns()).unwrap_err().0.message().contains("UTF8"));
+        assert!(
+            decode_line(b"{\"name\":\"\xff\"}", &mut columns())
+                .unwrap_err()
+                .0
+                .message()
+                .contains("UTF8")
+        );
     }
 }

@@ -14,17 +14,28 @@ impl JsonLayout {
     pub fn of(head: &[u8]) -> JsonLayout {
         let text = head.trim_ascii_start();
         let newline = crate::transcode::newline(head, None);
-        let is_array = text.strip_prefix(b"[").is_some_and(|rest| matches!(rest.trim_ascii_start().first(), Some(b'{' | b']') | None));
+        let is_array = text.strip_prefix(b"[").is_some_and(|rest| {
+            matches!(rest.trim_ascii_start().first(), Some(b'{' | b']') | None)
+        });
         let first_line = text.split(|byte| *byte == newline).next().unwrap_or_default();
-        let is_valid = |value: &[u8]| super::text(value).is_ok_and(|text| crate::Datum::parse_json(text).is_ok());
-        let spans_lines = text.starts_with(b"{") && value_end(text).is_some_and(|end| end > first_line.len() && is_valid(&text[..end]));
-        if is_array || spans_lines || first_line.trim_ascii() == b"{" { JsonLayout::Values } else { JsonLayout::Lines(newline) }
+        let is_valid = |value: &[u8]| {
+            super::text(value).is_ok_and(|text| crate::Datum::parse_json(text).is_ok())
+        };
+        let spans_lines = text.starts_with(b"{")
+            && value_end(text).is_some_and(|end| end > first_line.len() && is_valid(&text[..end]));
+        if is_array || spans_lines || first_line.trim_ascii() == b"{" {
+            JsonLayout::Values
+        } else {
+            JsonLayout::Lines(newline)
+        }
     }
 }
 
 /// The length of the leading separators.
 pub fn separators(text: &[u8]) -> usize {
-    text.iter().take_while(|byte| byte.is_ascii_whitespace() || matches!(byte, b',' | b'[' | b']')).count()
+    text.iter()
+        .take_while(|byte| byte.is_ascii_whitespace() || matches!(byte, b',' | b'[' | b']'))
+        .count()
 }
 
 /// The length of the value at the start of a text, found by its brackets. `None`: it does not end there.
@@ -55,7 +66,13 @@ mod tests {
 
     #[test]
     fn the_start_of_a_file_tells_its_layout() {
-        for text in ["[{\"a\":1}]", " [\n {\"a\":1}", "[]", "{\n \"a\": 1\n}\n{", "{ \"a\": 1,\n  \"b\": 2 }"] {
+        for text in [
+            "[{\"a\":1}]",
+            " [\n {\"a\":1}",
+            "[]",
+            "{\n \"a\": 1\n}\n{",
+            "{ \"a\": 1,\n  \"b\": 2 }",
+        ] {
             assert_eq!(JsonLayout::of(text.as_bytes()), JsonLayout::Values, "{text}");
         }
         for text in ["{\"a\":1}\n{\"a\":2}", "[1,2]\n{\"a\":1}", "{\"a\":\n{\"a\":1}\n", ""] {

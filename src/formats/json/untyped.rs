@@ -63,36 +63,69 @@ pub(crate) enum JsonProducer {
 
 impl JsonOptions {
     /// Interprets a value for a column's type.
-    pub(super) fn interpret<'a>(&self, datum: Datum<'a>, column: &DatumColumn, producer: JsonProducer) -> Result<Datum<'a>> {
+    pub(super) fn interpret<'a>(
+        &self,
+        datum: Datum<'a>,
+        column: &DatumColumn,
+        producer: JsonProducer,
+    ) -> Result<Datum<'a>> {
         let is_debezium = producer != JsonProducer::Any;
         let has_millis = column.precision().is_some_and(|digits| digits <= 3);
         let logical = match (&datum, column.data_type()) {
-            (Datum::Number(text), DataType::Timestamp(..)) => match (self.timestamp_unit, text.parse()) {
-                (Some(ticks), _) => LogicalAnnotation::Timestamp(ticks, true),
-                (None, _) if is_debezium && has_millis => LogicalAnnotation::Timestamp(TickUnit::Millis, true),
-                (None, Ok(count)) if is_debezium => LogicalAnnotation::Timestamp(timestamp_unit(count, producer)?, true),
-                (None, _) => LogicalAnnotation::Plain,
-            },
+            (Datum::Number(text), DataType::Timestamp(..)) => {
+                match (self.timestamp_unit, text.parse()) {
+                    (Some(ticks), _) => LogicalAnnotation::Timestamp(ticks, true),
+                    (None, _) if is_debezium && has_millis => {
+                        LogicalAnnotation::Timestamp(TickUnit::Millis, true)
+                    }
+                    (None, Ok(count)) if is_debezium => {
+                        LogicalAnnotation::Timestamp(timestamp_unit(count, producer)?, true)
+                    }
+                    (None, _) => LogicalAnnotation::Plain,
+                }
+            }
             (Datum::Number(_), DataType::Time64(_)) => {
                 // Only its PostgreSQL connector sends times of low precision as milliseconds.
-                let default = if has_millis && producer != JsonProducer::OtherDatabase { TickUnit::Millis } else { TickUnit::Micros };
-                self.time_unit.or(is_debezium.then_some(default)).map_or(LogicalAnnotation::Plain, LogicalAnnotation::Time)
+                let default = if has_millis && producer != JsonProducer::OtherDatabase {
+                    TickUnit::Millis
+                } else {
+                    TickUnit::Micros
+                };
+                self.time_unit
+                    .or(is_debezium.then_some(default))
+                    .map_or(LogicalAnnotation::Plain, LogicalAnnotation::Time)
             }
-            (Datum::Number(text), DataType::Date32) if is_debezium && text.parse::<i32>().is_ok_and(|days| days < 1_000_000_000) => {
+            (Datum::Number(text), DataType::Date32)
+                if is_debezium && text.parse::<i32>().is_ok_and(|days| days < 1_000_000_000) =>
+            {
                 LogicalAnnotation::Date
             }
-            (Datum::Number(_), DataType::Interval(_)) if is_debezium => LogicalAnnotation::Duration(TickUnit::Micros),
-            (Datum::Quoted(_), DataType::Date32 | DataType::Timestamp(..)) if is_debezium => LogicalAnnotation::Iso("TIMESTAMP"),
-            (Datum::Json(_), of) if of.is_number() && (is_debezium || self.decimals.is_some()) => LogicalAnnotation::VariableDecimal,
-            (Datum::Quoted(text), of) if of.is_sql_numeric() => {
-                return Ok(self.decimal(text, column.numeric_modifier(), is_debezium)?.unwrap_or(datum));
+            (Datum::Number(_), DataType::Interval(_)) if is_debezium => {
+                LogicalAnnotation::Duration(TickUnit::Micros)
             }
-            (Datum::Quoted(text), DataType::Binary) => return Ok(self.bytes(text, is_debezium)?.map_or(datum, |b| Datum::Bytes(b.into()))),
-            (Datum::Json(text), _) if text.starts_with('[') && (is_debezium || *self != JsonOptions::default()) => {
+            (Datum::Quoted(_), DataType::Date32 | DataType::Timestamp(..)) if is_debezium => {
+                LogicalAnnotation::Iso("TIMESTAMP")
+            }
+            (Datum::Json(_), of) if of.is_number() && (is_debezium || self.decimals.is_some()) => {
+                LogicalAnnotation::VariableDecimal
+            }
+            (Datum::Quoted(text), of) if of.is_sql_numeric() => {
+                return Ok(self
+                    .decimal(text, column.numeric_modifier(), is_debezium)?
+                    .unwrap_or(datum));
+            }
+            (Datum::Quoted(text), DataType::Binary) => {
+                return Ok(self.bytes(text, is_debezium)?.map_or(datum, |b| Datum::Bytes(b.into())));
+            }
+            (Datum::Json(text), _)
+                if text.starts_with('[') && (is_debezium || *self != JsonOptions::default()) =>
+            {
                 return match (datum.expanded()?, column.items()) {
-                    (Datum::List(all), Some(items)) => {
-                        Ok(Datum::List(all.into_iter().map(|item| self.interpret(item, items, producer)).collect::<Result<_>>()?))
-                    }
+                    (Datum::List(all), Some(items)) => Ok(Datum::List(
+                        all.into_iter()
+                            .map(|item| self.interpret(item, items, producer))
+                            .collect::<Result<_>>()?,
+                    )),
                     (other, _) => Ok(other),
                 };
             }
@@ -102,15 +135,24 @@ impl JsonOptions {
     }
 
     /// `None` if the text is a plain decimal number.
-    fn decimal(&self, text: &str, modifier: Option<(u16, i16)>, is_debezium: bool) -> Result<Option<Datum<'static>>> {
+    fn decimal(
+        &self,
+        text: &str,
+        modifier: Option<(u16, i16)>,
+        is_debezium: bool,
+    ) -> Result<Option<Datum<'static>>> {
         if self.decimals == Some(DecimalMode::Digits) || self.decimals.is_none() && !is_debezium {
             return Ok(None);
         }
         let is_digits = self.decimals.is_none() && Numeric::parse(text).is_ok();
-        let Some(unscaled) = base64(text).filter(|_| !text.is_empty() && text.len().is_multiple_of(4) && !text.starts_with('-')) else {
+        let Some(unscaled) = base64(text)
+            .filter(|_| !text.is_empty() && text.len().is_multiple_of(4) && !text.starts_with('-'))
+        else {
             return if self.decimals.is_some() { Err(not_base64(text)) } else { Ok(None) };
         };
-        let wrong = |why: &str, hint: &str| Err(Error::user(SqlState::INVALID_TEXT, format!("{why}: \"{text}\"")).with_hint(hint));
+        let wrong = |why: &str, hint: &str| {
+            Err(Error::user(SqlState::INVALID_TEXT, format!("{why}: \"{text}\"")).with_hint(hint))
+        };
         let (precision, scale) = match modifier {
             Some(declared) => declared,
             _ if is_digits => return Ok(None),
@@ -125,16 +167,23 @@ impl JsonOptions {
         match is_digits {
             false => Ok(Some(decimal)),
             true if Numeric::parse(&decimal.to_text()?)?.fit(precision, scale).is_err() => Ok(None),
-            true => wrong("a decimal can be digits or Base64", "Add decimal.handling.mode = 'precise' or 'string' after ENCODE JSON."),
+            true => wrong(
+                "a decimal can be digits or Base64",
+                "Add decimal.handling.mode = 'precise' or 'string' after ENCODE JSON.",
+            ),
         }
     }
 
     /// `None` if the text is in PostgreSQL's `bytea` format.
     fn bytes(&self, text: &str, is_debezium: bool) -> Result<Option<Vec<u8>>> {
         match self.binary {
-            Some(BinaryMode::Hex) => hexadecimal(text).map(Some).ok_or_else(|| Datum::text(text).mismatch("bytea in hexadecimal")),
+            Some(BinaryMode::Hex) => hexadecimal(text)
+                .map(Some)
+                .ok_or_else(|| Datum::text(text).mismatch("bytea in hexadecimal")),
             None if !is_debezium || text.starts_with("\\x") => Ok(None),
-            Some(BinaryMode::Base64) | None => base64(text).map(Some).ok_or_else(|| not_base64(text)),
+            Some(BinaryMode::Base64) | None => {
+                base64(text).map(Some).ok_or_else(|| not_base64(text))
+            }
         }
     }
 }
@@ -144,24 +193,35 @@ impl JsonOptions {
 fn timestamp_unit(count: i64, producer: JsonProducer) -> Result<TickUnit> {
     match (producer, RECENT_MILLIS.contains(&count)) {
         (JsonProducer::Postgres, true) => {
-            let error = Error::user(SqlState::INVALID_DATETIME, format!("{count} can be milliseconds or microseconds since 1970"));
+            let error = Error::user(
+                SqlState::INVALID_DATETIME,
+                format!("{count} can be milliseconds or microseconds since 1970"),
+            );
             Err(error.with_hint(
                 "Declare the column with the source's precision, such as TIMESTAMP(3), or add timestamp.unit after ENCODE JSON.",
             ))
         }
         (JsonProducer::Debezium, true) => Ok(TickUnit::Millis),
         // Their default types range from whole seconds to nanoseconds.
-        (JsonProducer::OtherDatabase | JsonProducer::Any, _) => {
-            Ok(Some(TickUnit::of_size(count)).filter(|t| *t != TickUnit::Seconds).unwrap_or(TickUnit::Millis))
-        }
+        (JsonProducer::OtherDatabase | JsonProducer::Any, _) => Ok(Some(TickUnit::of_size(count))
+            .filter(|t| *t != TickUnit::Seconds)
+            .unwrap_or(TickUnit::Millis)),
         (JsonProducer::Postgres | JsonProducer::Debezium, false) => Ok(TickUnit::Micros),
     }
 }
 
 /// Debezium sends a JSON column as a string that holds the document.
-pub(super) fn as_document<'a>(datum: Datum<'a>, column: &DatumColumn, producer: JsonProducer) -> Datum<'a> {
+pub(super) fn as_document<'a>(
+    datum: Datum<'a>,
+    column: &DatumColumn,
+    producer: JsonProducer,
+) -> Datum<'a> {
     match datum {
-        Datum::Quoted(text) if producer != JsonProducer::Any && is_json(column.data_type()) && Datum::parse_json(&text).is_ok() => {
+        Datum::Quoted(text)
+            if producer != JsonProducer::Any
+                && is_json(column.data_type())
+                && Datum::parse_json(&text).is_ok() =>
+        {
             Datum::Document(logical::into_bytes(text))
         }
         other => other,

@@ -6,7 +6,9 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, Result};
-use parquet::arrow::arrow_writer::{ArrowColumnChunk, ArrowColumnWriter, ArrowRowGroupWriterFactory, compute_leaves};
+use parquet::arrow::arrow_writer::{
+    ArrowColumnChunk, ArrowColumnWriter, ArrowRowGroupWriterFactory, compute_leaves,
+};
 use parquet::arrow::{ArrowSchemaConverter, add_encoded_arrow_schema_to_metadata};
 use parquet::basic::LogicalType;
 use parquet::errors::ParquetError;
@@ -33,16 +35,34 @@ pub struct ParquetEncoder {
 
 impl ParquetEncoder {
     /// With `embeds_schema`, Arrow readers get the same types back.
-    pub fn new(schema: SchemaRef, mut properties: WriterProperties, embeds_schema: bool, pool: WriterPool) -> Result<Self> {
-        let leaves = schema.flattened_fields().into_iter().filter(|field| !field.data_type().is_nested());
-        let mut uuids = leaves.map(|field| field.metadata().get(EXTENSION).is_some_and(|name| name == "arrow.uuid"));
-        let root = ArrowSchemaConverter::new().convert(&schema).and_then(|columns| with_uuids(&columns.root_schema_ptr(), &mut uuids));
+    pub fn new(
+        schema: SchemaRef,
+        mut properties: WriterProperties,
+        embeds_schema: bool,
+        pool: WriterPool,
+    ) -> Result<Self> {
+        let leaves =
+            schema.flattened_fields().into_iter().filter(|field| !field.data_type().is_nested());
+        let mut uuids = leaves
+            .map(|field| field.metadata().get(EXTENSION).is_some_and(|name| name == "arrow.uuid"));
+        let root = ArrowSchemaConverter::new()
+            .convert(&schema)
+            .and_then(|columns| with_uuids(&columns.root_schema_ptr(), &mut uuids));
         if embeds_schema {
             add_encoded_arrow_schema_to_metadata(&schema, &mut properties);
         }
-        let file = root.and_then(|root| SerializedFileWriter::new(Vec::new(), root, Arc::new(properties))).map_err(failed)?;
+        let file = root
+            .and_then(|root| SerializedFileWriter::new(Vec::new(), root, Arc::new(properties)))
+            .map_err(failed)?;
         let factory = Arc::new(ArrowRowGroupWriterFactory::new(&file, schema.clone()));
-        Ok(ParquetEncoder { pool, file, factory, buffered: Vec::new(), buffered_bytes: 0, running: VecDeque::new() })
+        Ok(ParquetEncoder {
+            pool,
+            file,
+            factory,
+            buffered: Vec::new(),
+            buffered_bytes: 0,
+            running: VecDeque::new(),
+        })
     }
 
     /// Of the row groups that are complete.
@@ -79,7 +99,12 @@ impl ParquetEncoder {
             self.buffered_bytes = 0;
             self.running.push_back(
                 self.pool
-                    .start(move || factory.create_column_writers(number).and_then(|writers| encode(writers, &batches)).map_err(failed))
+                    .start(move || {
+                        factory
+                            .create_column_writers(number)
+                            .and_then(|writers| encode(writers, &batches))
+                            .map_err(failed)
+                    })
                     .await,
             );
         }
@@ -88,7 +113,8 @@ impl ParquetEncoder {
 
     /// Appends the finished row groups, and waits until at most `pending` others are left.
     pub async fn collect(&mut self, pending: usize) -> Result<()> {
-        while (self.running.len() > pending || self.running.front().is_some_and(|task| task.0.is_finished()))
+        while (self.running.len() > pending
+            || self.running.front().is_some_and(|task| task.0.is_finished()))
             && let Some(task) = self.running.pop_front()
         {
             let chunks = task.join().await?;
@@ -118,7 +144,10 @@ impl ParquetEncoder {
 }
 
 /// One column at a time, because each open one holds a dictionary and a compressor.
-fn encode(writers: Vec<ArrowColumnWriter>, batches: &[RecordBatch]) -> Result<Vec<ArrowColumnChunk>, ParquetError> {
+fn encode(
+    writers: Vec<ArrowColumnWriter>,
+    batches: &[RecordBatch],
+) -> Result<Vec<ArrowColumnChunk>, ParquetError> {
     let mut writers = writers.into_iter();
     let mut chunks = Vec::new();
     for (at, field) in batches[0].schema_ref().fields().iter().enumerate() {
@@ -126,7 +155,10 @@ fn encode(writers: Vec<ArrowColumnWriter>, batches: &[RecordBatch]) -> Result<Ve
         for batch in batches {
             let leaves = compute_leaves(field, batch.column(at))?;
             open.extend(writers.by_ref().take(leaves.len() - open.len()));
-            leaves.iter().zip(&mut open).try_for_each(|(leaf, writer)| ArrowColumnWriter::write(writer, leaf))?;
+            leaves
+                .iter()
+                .zip(&mut open)
+                .try_for_each(|(leaf, writer)| ArrowColumnWriter::write(writer, leaf))?;
         }
         for writer in open {
             chunks.push(writer.close()?);
@@ -136,15 +168,24 @@ fn encode(writers: Vec<ArrowColumnWriter>, batches: &[RecordBatch]) -> Result<Ve
 }
 
 /// Annotates the leaves that are UUIDs.
-fn with_uuids(of: &TypePtr, uuids: &mut dyn Iterator<Item = bool>) -> Result<TypePtr, ParquetError> {
+fn with_uuids(
+    of: &TypePtr,
+    uuids: &mut dyn Iterator<Item = bool>,
+) -> Result<TypePtr, ParquetError> {
     let info = of.get_basic_info();
     if let Type::GroupType { fields, .. } = of.as_ref() {
-        let fields = fields.iter().map(|field| with_uuids(field, uuids)).collect::<Result<_, _>>()?;
+        let fields =
+            fields.iter().map(|field| with_uuids(field, uuids)).collect::<Result<_, _>>()?;
         return Ok(Arc::new(Type::GroupType { basic_info: info.clone(), fields }));
     }
     if uuids.next() != Some(true) {
         return Ok(of.clone());
     }
-    let uuid = Type::primitive_type_builder(of.name(), of.get_physical_type()).with_length(16).with_logical_type(Some(LogicalType::Uuid));
-    uuid.with_repetition(info.repetition()).with_id(info.has_id().then(|| info.id())).build().map(Arc::new)
+    let uuid = Type::primitive_type_builder(of.name(), of.get_physical_type())
+        .with_length(16)
+        .with_logical_type(Some(LogicalType::Uuid));
+    uuid.with_repetition(info.repetition())
+        .with_id(info.has_id().then(|| info.id()))
+        .build()
+        .map(Arc::new)
 }

@@ -12,20 +12,40 @@ use std::sync::Arc;
 /// What the reader is built from, and the Arrow schema of its batches with their extension types.
 pub fn reader_metadata(footer: &ParquetMetaData) -> Result<(ArrowReaderMetadata, Schema)> {
     let file = footer.file_metadata();
-    let groups = footer.row_groups().iter().map(without_false_dictionaries).collect::<Result<Vec<_>>>()?;
+    let groups =
+        footer.row_groups().iter().map(without_false_dictionaries).collect::<Result<Vec<_>>>()?;
     // Some writers leave the total at 0.
     let rows = groups.iter().fold(0i64, |sum, group| sum.saturating_add(group.num_rows()));
-    let columns = Arc::new(SchemaDescriptor::new(with_raw_intervals(&file.schema_descr().root_schema_ptr())?));
+    let columns = Arc::new(SchemaDescriptor::new(with_raw_intervals(
+        &file.schema_descr().root_schema_ptr(),
+    )?));
     let leaves = file.schema_descr().columns();
-    let mended =
-        FileMetaData::new(file.version(), rows, file.created_by().map(str::to_owned), file.key_value_metadata().cloned(), columns, None);
+    let mended = FileMetaData::new(
+        file.version(),
+        rows,
+        file.created_by().map(str::to_owned),
+        file.key_value_metadata().cloned(),
+        columns,
+        None,
+    );
     let mended = Arc::new(ParquetMetaData::new(mended, groups));
     // The Arrow schema that a writer has embedded is only a hint.
-    let found = ArrowReaderMetadata::try_new(mended.clone(), ArrowReaderOptions::new())
-        .or_else(|_| ArrowReaderMetadata::try_new(mended.clone(), ArrowReaderOptions::new().with_skip_arrow_metadata(true)))?;
+    let found =
+        ArrowReaderMetadata::try_new(mended.clone(), ArrowReaderOptions::new()).or_else(|_| {
+            ArrowReaderMetadata::try_new(
+                mended.clone(),
+                ArrowReaderOptions::new().with_skip_arrow_metadata(true),
+            )
+        })?;
     let mut left = leaves.iter();
-    let schema = Schema::new(found.schema().fields().iter().map(|field| retyped(field, &mut left)).collect::<Vec<_>>());
-    let is_same = schema.fields().iter().zip(found.schema().fields()).all(|(new, old)| new.data_type() == old.data_type());
+    let schema = Schema::new(
+        found.schema().fields().iter().map(|field| retyped(field, &mut left)).collect::<Vec<_>>(),
+    );
+    let is_same = schema
+        .fields()
+        .iter()
+        .zip(found.schema().fields())
+        .all(|(new, old)| new.data_type() == old.data_type());
     let options = ArrowReaderOptions::new().with_schema(Arc::new(schema.clone()));
     Ok((if is_same { found } else { ArrowReaderMetadata::try_new(mended, options)? }, schema))
 }
@@ -59,10 +79,14 @@ fn with_raw_intervals(of: &TypePtr) -> Result<TypePtr> {
 fn retyped(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -> FieldRef {
     let mut metadata = field.metadata().clone();
     let of = match field.data_type() {
-        DataType::Struct(fields) => DataType::Struct(fields.iter().map(|field| retyped(field, leaves)).collect()),
+        DataType::Struct(fields) => {
+            DataType::Struct(fields.iter().map(|field| retyped(field, leaves)).collect())
+        }
         DataType::List(item) => DataType::List(retyped(item, leaves)),
         DataType::LargeList(item) => DataType::LargeList(retyped(item, leaves)),
-        DataType::FixedSizeList(item, size) => DataType::FixedSizeList(retyped(item, leaves), *size),
+        DataType::FixedSizeList(item, size) => {
+            DataType::FixedSizeList(retyped(item, leaves), *size)
+        }
         DataType::Map(pairs, is_sorted) => DataType::Map(retyped(pairs, leaves), *is_sorted),
         other => {
             let Some(leaf) = leaves.next() else { return field.clone() };
@@ -88,6 +112,8 @@ fn retyped(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -
 /// The mean decoded size of a row. Older writers do not record the size of strings that a dictionary repeats.
 pub fn row_bytes(group: &RowGroupMetaData, mask: &parquet::arrow::ProjectionMask) -> usize {
     let chunks = group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf));
-    let sizes = chunks.map(|(_, chunk)| chunk.unencoded_byte_array_data_bytes().unwrap_or(chunk.uncompressed_size()).max(0));
+    let sizes = chunks.map(|(_, chunk)| {
+        chunk.unencoded_byte_array_data_bytes().unwrap_or(chunk.uncompressed_size()).max(0)
+    });
     (sizes.fold(0, i64::saturating_add) / group.num_rows().max(1)) as usize
 }

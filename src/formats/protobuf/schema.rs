@@ -7,7 +7,9 @@ use prost::Message;
 use protox::file::{File, FileResolver, GoogleFileResolver};
 use protox::prost_reflect::prost_types::field_descriptor_proto::Label;
 pub(super) use protox::prost_reflect::prost_types::field_descriptor_proto::Type as WireType;
-use protox::prost_reflect::prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet};
+use protox::prost_reflect::prost_types::{
+    DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet,
+};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -53,14 +55,23 @@ pub(super) struct ProtoField {
 }
 
 fn wrong(why: impl std::fmt::Display) -> Error {
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the Protobuf schema is malformed: {why}"))
+    Error::user(
+        SqlState::INVALID_PARAMETER_VALUE,
+        format!("the Protobuf schema is malformed: {why}"),
+    )
 }
 
 /// The files of a descriptor set, of one descriptor, or of the Base64 of one, as Confluent's clients register it.
 fn descriptors(bytes: &[u8]) -> Option<Vec<FileDescriptorProto>> {
-    let has_types = |file: &FileDescriptorProto| !file.message_type.is_empty() || !file.enum_type.is_empty();
-    let single = |bytes: &[u8]| FileDescriptorProto::decode(bytes).ok().filter(has_types).map(|file| vec![file]);
-    let set = FileDescriptorSet::decode(bytes).ok().map(|set| set.file).filter(|files| files.iter().any(has_types));
+    let has_types =
+        |file: &FileDescriptorProto| !file.message_type.is_empty() || !file.enum_type.is_empty();
+    let single = |bytes: &[u8]| {
+        FileDescriptorProto::decode(bytes).ok().filter(has_types).map(|file| vec![file])
+    };
+    let set = FileDescriptorSet::decode(bytes)
+        .ok()
+        .map(|set| set.file)
+        .filter(|files| files.iter().any(has_types));
     set.or_else(|| single(bytes)).or_else(|| single(&crate::base64(str::from_utf8(bytes).ok()?)?))
 }
 
@@ -78,13 +89,23 @@ fn parse_text(name: &str, text: &[u8]) -> Result<File, protox::Error> {
     if text.iter().scan(0, step).any(|depth| depth > MAX_DEPTH) {
         return Err(protox::Error::new(format!("it is nested deeper than {MAX_DEPTH} levels")));
     }
-    File::from_source(name, crate::json::text(text).map_err(|_| protox::Error::new("it is neither a file descriptor nor text"))?)
+    File::from_source(
+        name,
+        crate::json::text(text)
+            .map_err(|_| protox::Error::new("it is neither a file descriptor nor text"))?,
+    )
 }
 
 /// The files that `.proto` text imports, besides those that are built in.
 pub fn imports(text: &[u8]) -> Result<Vec<String>> {
     let file = parse_text(ROOT_FILE, text).map_err(|error| wrong(format_args!("{error:?}")))?;
-    Ok(file.file_descriptor_proto().dependency.iter().filter(|name| ProtoFiles::default().open_file(name).is_err()).cloned().collect())
+    Ok(file
+        .file_descriptor_proto()
+        .dependency
+        .iter()
+        .filter(|name| ProtoFiles::default().open_file(name).is_err())
+        .cloned()
+        .collect())
 }
 
 /// The files of a schema, and those that are built in.
@@ -96,7 +117,10 @@ impl FileResolver for ProtoFiles {
         let built_in = well_known::FILES.iter().find(|(known, _)| *known == name);
         match (self.0.get(name), built_in) {
             (Some(bytes), _) => match descriptors(bytes).and_then(|mut files| files.pop()) {
-                Some(file) => Ok(File::from_file_descriptor_proto(FileDescriptorProto { name: Some(name.to_owned()), ..file })),
+                Some(file) => Ok(File::from_file_descriptor_proto(FileDescriptorProto {
+                    name: Some(name.to_owned()),
+                    ..file
+                })),
                 None => parse_text(name, bytes),
             },
             (None, Some((_, text))) => File::from_source(name, text),
@@ -112,31 +136,53 @@ impl ProtoFiles {
             return Ok(files);
         }
         let mut compiler = protox::Compiler::with_file_resolver(self.clone());
-        Ok(compiler.open_file(name).map_err(|error| wrong(format_args!("{error:?}")))?.file_descriptor_set().file)
+        Ok(compiler
+            .open_file(name)
+            .map_err(|error| wrong(format_args!("{error:?}")))?
+            .file_descriptor_set()
+            .file)
     }
 }
 
 /// Registries leave the well-known types out of a schema's references.
 static BUILT_IN: LazyLock<Vec<FileDescriptorProto>> = LazyLock::new(|| {
-    let google =
-        ["timestamp", "duration", "wrappers", "struct", "any", "empty", "field_mask"].map(|name| format!("google/protobuf/{name}.proto"));
-    let names =
-        google.iter().map(String::as_str).chain(well_known::FILES.iter().map(|(name, _)| *name).filter(|name| name.contains("/type/")));
+    let google = ["timestamp", "duration", "wrappers", "struct", "any", "empty", "field_mask"]
+        .map(|name| format!("google/protobuf/{name}.proto"));
+    let names = google.iter().map(String::as_str).chain(
+        well_known::FILES.iter().map(|(name, _)| *name).filter(|name| name.contains("/type/")),
+    );
     names.flat_map(|name| ProtoFiles::default().compile(name).unwrap_or_default()).collect()
 });
 
 impl ProtobufSchema {
     /// Reads `.proto` text, a `FileDescriptorSet` or a `FileDescriptorProto`.
     pub fn parse(source: &SchemaSource) -> Result<Self> {
-        let files = ProtoFiles(source.references.iter().cloned().chain([(ROOT_FILE.to_owned(), source.bytes.clone())]).collect());
+        let files = ProtoFiles(
+            source
+                .references
+                .iter()
+                .cloned()
+                .chain([(ROOT_FILE.to_owned(), source.bytes.clone())])
+                .collect(),
+        );
         let mut all = BUILT_IN.clone();
         for name in source.references.iter().map(|(name, _)| name.as_str()).chain([ROOT_FILE]) {
             all.extend(files.compile(name)?);
         }
         let (mut schema, mut names) = (ProtobufSchema::default(), BTreeMap::new());
         for file in &all {
-            let prefix = if file.package().is_empty() { String::new() } else { format!(".{}", file.package()) };
-            schema.roots = schema.add(&prefix, &file.message_type, &file.enum_type, file.syntax() == "proto3", &mut names);
+            let prefix = if file.package().is_empty() {
+                String::new()
+            } else {
+                format!(".{}", file.package())
+            };
+            schema.roots = schema.add(
+                &prefix,
+                &file.message_type,
+                &file.enum_type,
+                file.syntax() == "proto3",
+                &mut names,
+            );
         }
         for field in schema.messages.iter_mut().flat_map(|message| &mut message.fields) {
             field.of = names.get(&(field.kind == WireType::Enum, field.type_name.clone())).copied();
@@ -156,16 +202,24 @@ impl ProtobufSchema {
         for one in enums {
             names.insert((true, format!("{prefix}.{}", one.name())), self.enums.len());
             // The first alias wins.
-            self.enums.push(one.value.iter().rev().map(|value| (value.number(), value.name().to_owned())).collect());
+            self.enums.push(
+                one.value
+                    .iter()
+                    .rev()
+                    .map(|value| (value.number(), value.name().to_owned()))
+                    .collect(),
+            );
         }
         let mut positions = Vec::new();
         for message in messages {
             let name = format!("{prefix}.{}", message.name());
-            let nested = self.add(&name, &message.nested_type, &message.enum_type, is_proto3, names);
+            let nested =
+                self.add(&name, &message.nested_type, &message.enum_type, is_proto3, names);
             let is_map_entry = message.options.as_ref().is_some_and(|options| options.map_entry());
             let fields = message.field.iter().map(|field| {
                 let (kind, is_repeated) = (field.r#type(), field.label() == Label::Repeated);
-                let is_scalar = !is_repeated && !matches!(kind, WireType::Message | WireType::Group);
+                let is_scalar =
+                    !is_repeated && !matches!(kind, WireType::Message | WireType::Group);
                 ProtoField {
                     number: field.number().unsigned_abs(),
                     name: field.name().to_owned(),
@@ -174,7 +228,8 @@ impl ProtobufSchema {
                     of: None,
                     is_repeated,
                     is_required: field.label() == Label::Required,
-                    has_zero: is_scalar && (is_map_entry || is_proto3 && field.oneof_index.is_none()),
+                    has_zero: is_scalar
+                        && (is_map_entry || is_proto3 && field.oneof_index.is_none()),
                     oneof: field.oneof_index.filter(|_| !field.proto3_optional()),
                     type_name: field.type_name().to_owned(),
                 }
@@ -182,18 +237,30 @@ impl ProtobufSchema {
             let (own, well_known) = (name[1..].to_owned(), WellKnownType::of(&name[1..]));
             names.insert((false, name), self.messages.len());
             positions.push(self.messages.len());
-            self.messages.push(MessageType { name: own, fields: fields.collect(), nested, is_map_entry, well_known });
+            self.messages.push(MessageType {
+                name: own,
+                fields: fields.collect(),
+                nested,
+                is_map_entry,
+                well_known,
+            });
         }
         positions
     }
 
     /// The position of a message type; without a name, of the first one in the schema's own file.
     pub fn find(&self, name: Option<&str>) -> Result<usize> {
-        let Some(name) = name.map(|name| name.trim_start_matches('.')) else { return Ok(self.roots[0]) };
+        let Some(name) = name.map(|name| name.trim_start_matches('.')) else {
+            return Ok(self.roots[0]);
+        };
         self.messages.iter().rposition(|message| message.name == name).ok_or_else(|| {
-            let known: Vec<&str> = self.roots.iter().map(|at| self.messages[*at].name.as_str()).take(20).collect();
-            Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the Protobuf schema has no message \"{name}\""))
-                .with_hint(format!("It has {}.", known.join(", ")))
+            let known: Vec<&str> =
+                self.roots.iter().map(|at| self.messages[*at].name.as_str()).take(20).collect();
+            Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("the Protobuf schema has no message \"{name}\""),
+            )
+            .with_hint(format!("It has {}.", known.join(", ")))
         })
     }
 
@@ -204,7 +271,9 @@ impl ProtobufSchema {
 
     fn fields(&self, message: usize, depth: usize) -> Vec<(String, String)> {
         let column = |field: &ProtoField| {
-            let element = self.sql_type(field, depth).map(|of| if field.is_repeated { of + "[]" } else { of });
+            let element = self
+                .sql_type(field, depth)
+                .map(|of| if field.is_repeated { of + "[]" } else { of });
             (field.name.clone(), element.unwrap_or_else(|| "JSONB".to_owned()))
         };
         self.messages[message].fields.iter().map(column).collect()
@@ -225,13 +294,22 @@ impl ProtobufSchema {
             T::Message | T::Group => {
                 let message = &self.messages[field.of?];
                 match message.well_known {
-                    Some(WellKnownType::Wrapper) => return self.sql_type(message.fields.first().filter(|_| depth < MAX_DEPTH)?, depth + 1),
+                    Some(WellKnownType::Wrapper) => {
+                        return self.sql_type(
+                            message.fields.first().filter(|_| depth < MAX_DEPTH)?,
+                            depth + 1,
+                        );
+                    }
                     Some(other) => other.sql_type(),
                     // The depth limit also terminates recursive messages.
-                    None if message.is_map_entry || message.fields.is_empty() || depth >= 3 => return None,
+                    None if message.is_map_entry || message.fields.is_empty() || depth >= 3 => {
+                        return None;
+                    }
                     None => {
-                        let fields =
-                            self.fields(field.of?, depth + 1).into_iter().map(|(name, of)| format!("{} {of}", crate::quoted(&name)));
+                        let fields = self
+                            .fields(field.of?, depth + 1)
+                            .into_iter()
+                            .map(|(name, of)| format!("{} {of}", crate::quoted(&name)));
                         return Some(format!("STRUCT<{} >", fields.collect::<Vec<_>>().join(", ")));
                     }
                 }

@@ -62,7 +62,10 @@ impl WellKnownType {
             "google.type.Decimal" => WellKnownType::Wrapper,
             _ => {
                 let wrapped = name.strip_prefix("google.protobuf.")?.strip_suffix("Value")?;
-                let all = ["Double", "Float", "Int64", "UInt64", "Int32", "UInt32", "Bool", "String", "Bytes"];
+                let all = [
+                    "Double", "Float", "Int64", "UInt64", "Int32", "UInt32", "Bool", "String",
+                    "Bytes",
+                ];
                 all.contains(&wrapped).then_some(WellKnownType::Wrapper)?
             }
         })
@@ -80,30 +83,49 @@ impl WellKnownType {
     }
 
     /// Converts a message with `fields` fields to its value.
-    pub(super) fn read<'a>(self, fields: usize, field: &dyn Fn(usize) -> Result<Datum<'a>>) -> Result<Datum<'a>> {
+    pub(super) fn read<'a>(
+        self,
+        fields: usize,
+        field: &dyn Fn(usize) -> Result<Datum<'a>>,
+    ) -> Result<Datum<'a>> {
         let field = |at: usize| if at < fields { field(at) } else { Ok(Datum::Null) };
-        let number = |at: usize| Ok::<_, eddyline_types::Error>(field(at)?.to_integer().unwrap_or(0));
+        let number =
+            |at: usize| Ok::<_, eddyline_types::Error>(field(at)?.to_integer().unwrap_or(0));
         let out_of_range = || malformed("a date or time is out of range");
         let micros = |seconds: Option<i64>, nanos: i64| {
             let fraction = TickUnit::Nanos.micros(nanos)?;
-            seconds.and_then(|seconds| seconds.checked_mul(1_000_000)?.checked_add(fraction)).ok_or_else(out_of_range)
+            seconds
+                .and_then(|seconds| seconds.checked_mul(1_000_000)?.checked_add(fraction))
+                .ok_or_else(out_of_range)
         };
         Ok(match self {
-            WellKnownType::Timestamp => Datum::Timestamp(micros(Some(number(0)?), number(1)?)?, TickUnit::Micros, true),
-            WellKnownType::Duration => Datum::Duration(micros(Some(number(0)?), number(1)?)?, TickUnit::Micros, false),
+            WellKnownType::Timestamp => {
+                Datum::Timestamp(micros(Some(number(0)?), number(1)?)?, TickUnit::Micros, true)
+            }
+            WellKnownType::Duration => {
+                Datum::Duration(micros(Some(number(0)?), number(1)?)?, TickUnit::Micros, false)
+            }
             WellKnownType::TimeOfDay => {
-                let seconds =
-                    [number(0)?, number(1)?, number(2)?].iter().try_fold(0i64, |sum, part| sum.checked_mul(60)?.checked_add(*part));
+                let seconds = [number(0)?, number(1)?, number(2)?]
+                    .iter()
+                    .try_fold(0i64, |sum, part| sum.checked_mul(60)?.checked_add(*part));
                 Datum::Time(micros(seconds, number(3)?)?, TickUnit::Micros)
             }
-            WellKnownType::Date => Datum::Date(days_from_civil(number(0)?, number(1)? as u32, number(2)? as u32).ok_or_else(out_of_range)?),
+            WellKnownType::Date => Datum::Date(
+                days_from_civil(number(0)?, number(1)? as u32, number(2)? as u32)
+                    .ok_or_else(out_of_range)?,
+            ),
             WellKnownType::Decimal => match field(0)? {
                 Datum::Bytes(unscaled) => crate::logical::decimal(&unscaled, number(2)?)?,
                 other => other,
             },
             WellKnownType::Wrapper | WellKnownType::Container => field(0)?,
             // The first field stands for null.
-            WellKnownType::Any => match (1..fields).map(field).find(|value| !matches!(value, Ok(Datum::Null))).transpose()? {
+            WellKnownType::Any => match (1..fields)
+                .map(field)
+                .find(|value| !matches!(value, Ok(Datum::Null)))
+                .transpose()?
+            {
                 Some(text @ Datum::Text(_)) => Datum::Quoted(text.to_text()?.into_owned().into()),
                 other => other.unwrap_or(Datum::Null),
             },
@@ -114,21 +136,34 @@ impl WellKnownType {
     pub(super) fn fields<'a>(self, datum: &Datum<'a>) -> Option<Vec<Datum<'a>>> {
         let numbers = |all: &[i64]| Some(all.iter().copied().map(Datum::Integer).collect());
         match (self, datum) {
-            (WellKnownType::Timestamp, Datum::Timestamp(count, ticks, _)) if !matches!(*count, i64::MIN | i64::MAX) => {
+            (WellKnownType::Timestamp, Datum::Timestamp(count, ticks, _))
+                if !matches!(*count, i64::MIN | i64::MAX) =>
+            {
                 let micros = ticks.micros(*count).ok()?;
                 numbers(&[micros.div_euclid(1_000_000), micros.rem_euclid(1_000_000) * 1000])
             }
             (WellKnownType::Duration, Datum::Interval(value)) if value.months == 0 => {
-                let micros = i64::from(value.days).checked_mul(MICROS_PER_DAY)?.checked_add(value.nanoseconds / 1000)?;
+                let micros = i64::from(value.days)
+                    .checked_mul(MICROS_PER_DAY)?
+                    .checked_add(value.nanoseconds / 1000)?;
                 numbers(&[micros / 1_000_000, micros % 1_000_000 * 1000])
             }
             (WellKnownType::Date, Datum::Date(days)) => {
                 let (year, month, day) = civil_from_days(*days);
-                numbers(&[Some(year).filter(|year| (1..=9999).contains(year))?, month.into(), day.into()])
+                numbers(&[
+                    Some(year).filter(|year| (1..=9999).contains(year))?,
+                    month.into(),
+                    day.into(),
+                ])
             }
             (WellKnownType::TimeOfDay, Datum::Time(count, ticks)) => {
                 let micros = ticks.micros(*count).ok()?;
-                numbers(&[micros / 3_600_000_000, micros / 60_000_000 % 60, micros / 1_000_000 % 60, micros % 1_000_000 * 1000])
+                numbers(&[
+                    micros / 3_600_000_000,
+                    micros / 60_000_000 % 60,
+                    micros / 1_000_000 % 60,
+                    micros % 1_000_000 * 1000,
+                ])
             }
             (WellKnownType::Decimal, Datum::Decimal(_) | Datum::Integer(_)) => {
                 let digits = datum.to_text().ok()?;

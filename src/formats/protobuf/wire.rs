@@ -30,7 +30,10 @@ pub(super) fn zigzag(value: u64) -> i64 {
 
 #[inline]
 fn take<'a>(rest: &mut &'a [u8], count: u64) -> Result<&'a [u8]> {
-    usize::try_from(count).ok().and_then(|count| rest.split_off(..count)).ok_or_else(|| malformed("it ends inside a value"))
+    usize::try_from(count)
+        .ok()
+        .and_then(|count| rest.split_off(..count))
+        .ok_or_else(|| malformed("it ends inside a value"))
 }
 
 /// The wire type of a field's type.
@@ -58,7 +61,8 @@ impl<'a> WireValue<'a> {
     /// Consumes a value of a wire type other than a group.
     #[inline]
     pub(super) fn read(form: u64, rest: &mut &'a [u8]) -> Result<Self> {
-        let little_endian = |bytes: &[u8]| bytes.iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte));
+        let little_endian =
+            |bytes: &[u8]| bytes.iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte));
         Ok(match form {
             0 => WireValue::Varint(varint(rest)?),
             1 => WireValue::Fixed64(little_endian(take(rest, 8)?)),
@@ -73,8 +77,14 @@ impl<'a> WireValue<'a> {
 #[inline]
 pub(super) fn field<'a>(rest: &mut &'a [u8]) -> Result<(u32, WireValue<'a>)> {
     let tag = varint(rest)?;
-    let number = u32::try_from(tag >> 3).ok().filter(|number| *number > 0).ok_or_else(|| malformed("a field has no number"))?;
-    Ok((number, if tag & 7 == 3 { WireValue::Bytes(group(rest)?) } else { WireValue::read(tag & 7, rest)? }))
+    let number = u32::try_from(tag >> 3)
+        .ok()
+        .filter(|number| *number > 0)
+        .ok_or_else(|| malformed("a field has no number"))?;
+    Ok((
+        number,
+        if tag & 7 == 3 { WireValue::Bytes(group(rest)?) } else { WireValue::read(tag & 7, rest)? },
+    ))
 }
 
 /// Consumes the body of a group and its end tag.

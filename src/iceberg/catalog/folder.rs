@@ -34,7 +34,9 @@ fn own_number(name: &str) -> Option<u64> {
 impl FolderVersion {
     /// The newest version in a folder, or the metadata file that the location names.
     pub async fn load(io: &TableIo, location: &str) -> Result<Self> {
-        if let Some((folder, name)) = location.rsplit_once("/metadata/").filter(|(_, name)| stem(name).is_some()) {
+        if let Some((folder, name)) =
+            location.rsplit_once("/metadata/").filter(|(_, name)| stem(name).is_some())
+        {
             return Ok(FolderVersion { number: None, ..Self::read(io, folder, name).await? });
         }
         let hint = io
@@ -55,20 +57,32 @@ impl FolderVersion {
         }
         let rank = |name: &str| {
             let stem = stem(name).filter(|_| !name.starts_with('.'))?;
-            let is_hinted = own_number(name).is_none() && [name, stem, stem.trim_start_matches('v')].contains(&hint.as_str());
+            let is_hinted = own_number(name).is_none()
+                && [name, stem, stem.trim_start_matches('v')].contains(&hint.as_str());
             let foreign = stem.split_once('-').and_then(|(number, _)| number.parse::<u64>().ok());
             Some((is_hinted, own_number(name), foreign)).filter(|rank| *rank != (false, None, None))
         };
         let files = io.list(&format!("{location}/metadata")).await?;
-        let is_repeated = |number| files.iter().filter(|file| rank(&file.name) == Some((false, None, number))).count() > 1;
-        match files.iter().filter_map(|file| Some((rank(&file.name)?, file.modified_ms, &file.name))).max() {
+        let is_repeated = |number| {
+            files.iter().filter(|file| rank(&file.name) == Some((false, None, number))).count() > 1
+        };
+        match files
+            .iter()
+            .filter_map(|file| Some((rank(&file.name)?, file.modified_ms, &file.name)))
+            .max()
+        {
             // A failed commit, or a dropped table, has left files behind.
             Some(((false, None, last), ..)) if [Some(0), last].into_iter().any(is_repeated) => {
-                Err(crate::invalid(format!("only its catalog knows the current metadata of Iceberg table \"{location}\""))
-                    .with_hint("Name the metadata file, or use the catalog."))
+                Err(crate::invalid(format!(
+                    "only its catalog knows the current metadata of Iceberg table \"{location}\""
+                ))
+                .with_hint("Name the metadata file, or use the catalog."))
             }
             Some((.., name)) => Self::read(io, location, name).await,
-            None => Err(Error::user(SqlState::UNDEFINED_TABLE, format!("Iceberg table \"{location}\" does not exist"))),
+            None => Err(Error::user(
+                SqlState::UNDEFINED_TABLE,
+                format!("Iceberg table \"{location}\" does not exist"),
+            )),
         }
     }
 
@@ -76,9 +90,14 @@ impl FolderVersion {
         let bytes = io.get(&format!("{folder}/metadata/{name}")).await?;
         let mut text = Vec::new();
         if bytes.starts_with(&[0x1f, 0x8b]) {
-            flate2::bufread::GzDecoder::new(&bytes[..]).take(MAX_METADATA_BYTES).read_to_end(&mut text).map_err(malformed)?;
+            flate2::bufread::GzDecoder::new(&bytes[..])
+                .take(MAX_METADATA_BYTES)
+                .read_to_end(&mut text)
+                .map_err(malformed)?;
         } else {
-            text.extend(bytes.strip_prefix(eddyline_formats::transcode::BYTE_ORDER_MARK).unwrap_or(&bytes));
+            text.extend(
+                bytes.strip_prefix(eddyline_formats::transcode::BYTE_ORDER_MARK).unwrap_or(&bytes),
+            );
         }
         Ok(FolderVersion {
             folder: folder.to_owned(),
@@ -89,20 +108,30 @@ impl FolderVersion {
     }
 
     pub fn json(&self) -> Result<Value> {
-        serde_json::from_slice(&self.text).map_err(|error| malformed(format_args!("{} is not JSON in UTF-8: {error}", self.name)))
+        serde_json::from_slice(&self.text)
+            .map_err(|error| malformed(format_args!("{} is not JSON in UTF-8: {error}", self.name)))
     }
 
     pub fn next_number(&self) -> Result<u64> {
         self.number.map(|number| number + 1).ok_or_else(|| {
-            Error::unsupported(format!("cannot commit after {}: only a folder of vN.metadata.json files can be written", self.name))
-                .with_hint("Write the table through the catalog that it belongs to.")
+            Error::unsupported(format!(
+                "cannot commit after {}: only a folder of vN.metadata.json files can be written",
+                self.name
+            ))
+            .with_hint("Write the table through the catalog that it belongs to.")
         })
     }
 
     /// Takes the body of the REST protocol's request.
-    pub async fn create(io: &TableIo, folder: &str, mut request: Value, last_column_id: i32) -> Result<()> {
-        let version =
-            request["properties"].as_object_mut().and_then(|properties| properties.remove("format-version")?.as_str()?.parse::<u8>().ok());
+    pub async fn create(
+        io: &TableIo,
+        folder: &str,
+        mut request: Value,
+        last_column_id: i32,
+    ) -> Result<()> {
+        let version = request["properties"].as_object_mut().and_then(|properties| {
+            properties.remove("format-version")?.as_str()?.parse::<u8>().ok()
+        });
         let partition_fields = array(&mut request["partition-spec"]["fields"]).len() as i32;
         let mut json = json!({
             "format-version": version, "table-uuid": new_uuid(), "location": folder, "last-sequence-number": 0,
@@ -114,10 +143,15 @@ impl FolderVersion {
         if version > Some(2) {
             json["next-row-id"] = 0.into();
         }
-        if Self::write(io, folder, 1, &json).await?.is_some() && Self::write(io, folder, 1, &json).await?.is_some() {
-            io.delete(&["v1.metadata.json", HINT].map(|name| format!("{folder}/metadata/{name}"))).await?;
-            return Err(Error::unsupported("the object store lacks the conditional writes that commit to a folder")
-                .with_hint("Use a REST catalog."));
+        if Self::write(io, folder, 1, &json).await?.is_some()
+            && Self::write(io, folder, 1, &json).await?.is_some()
+        {
+            io.delete(&["v1.metadata.json", HINT].map(|name| format!("{folder}/metadata/{name}")))
+                .await?;
+            return Err(Error::unsupported(
+                "the object store lacks the conditional writes that commit to a folder",
+            )
+            .with_hint("Use a REST catalog."));
         }
         Ok(())
     }
@@ -140,28 +174,42 @@ impl FolderVersion {
             // Hadoop's checksum of the old hint.
             io.delete(&[format!("{}/metadata/.{HINT}.crc", self.folder)]).await?;
         }
-        io.put(&format!("{}/metadata/{HINT}", self.folder), (self.next_number()? - 1).to_string().into_bytes()).await
+        io.put(
+            &format!("{}/metadata/{HINT}", self.folder),
+            (self.next_number()? - 1).to_string().into_bytes(),
+        )
+        .await
     }
 
     pub async fn commit(&self, io: &TableIo, updates: &[Value]) -> Result<Self> {
         let mut json = self.json()?;
         let own = format!("{}/metadata/{}", self.folder, self.name);
         let logged = json!({"metadata-file": own, "timestamp-ms": json["last-updated-ms"]});
-        json["last-updated-ms"] = clock::unix_millis().max(json["last-updated-ms"].as_u64().unwrap_or(0) + 1).into();
+        json["last-updated-ms"] =
+            clock::unix_millis().max(json["last-updated-ms"].as_u64().unwrap_or(0) + 1).into();
         updates.iter().try_for_each(|update| apply(&mut json, update))?;
-        let kept = json["properties"]["write.metadata.previous-versions-max"].as_str().and_then(|count| count.parse().ok());
+        let kept = json["properties"]["write.metadata.previous-versions-max"]
+            .as_str()
+            .and_then(|count| count.parse().ok());
         let log = array(&mut json["metadata-log"]);
         log.push(logged);
-        let old = log.drain(..log.len().saturating_sub(kept.unwrap_or(DEFAULT_PREVIOUS_VERSIONS).max(1)));
-        let old = Vec::from_iter(
-            old.filter_map(|entry| Some(format!("{}/{}", self.folder, below(&self.folder, entry["metadata-file"].as_str()?)?))),
-        );
+        let old =
+            log.drain(..log.len().saturating_sub(kept.unwrap_or(DEFAULT_PREVIOUS_VERSIONS).max(1)));
+        let old = Vec::from_iter(old.filter_map(|entry| {
+            Some(format!(
+                "{}/{}",
+                self.folder,
+                below(&self.folder, entry["metadata-file"].as_str()?)?
+            ))
+        }));
         let overtaken = || conflict("another writer has committed to the Iceberg table");
         // Otherwise the next version could be one that was deleted, or one of a new table in this folder.
         if io.size(&own).await? != Some(self.text.len() as u64) {
             return Err(overtaken());
         }
-        let next = Self::write(io, &self.folder, self.next_number()?, &json).await?.ok_or_else(overtaken)?;
+        let next = Self::write(io, &self.folder, self.next_number()?, &json)
+            .await?
+            .ok_or_else(overtaken)?;
         if json["properties"]["write.metadata.delete-after-commit.enabled"] == "true" {
             // A failure only wastes space.
             io.delete(&old).await.ok();
@@ -185,7 +233,9 @@ fn apply(table: &mut Value, update: &Value) -> Result<()> {
         "add-snapshot" => {
             let snapshot = &update["snapshot"];
             table["last-sequence-number"] = snapshot["sequence-number"].clone();
-            if let Some((first, rows)) = snapshot["first-row-id"].as_i64().zip(snapshot["added-rows"].as_i64()) {
+            if let Some((first, rows)) =
+                snapshot["first-row-id"].as_i64().zip(snapshot["added-rows"].as_i64())
+            {
                 table["next-row-id"] = (first + rows).into();
             }
             array(&mut table["snapshot-log"])
@@ -194,18 +244,27 @@ fn apply(table: &mut Value, update: &Value) -> Result<()> {
         }
         "set-snapshot-ref" => {
             table["current-snapshot-id"] = update["snapshot-id"].clone();
-            ["snapshot-id", "type"].into_iter().for_each(|name| table["refs"]["main"][name] = update[name].clone());
+            ["snapshot-id", "type"]
+                .into_iter()
+                .for_each(|name| table["refs"]["main"][name] = update[name].clone());
         }
-        "set-properties" => {
-            update["updates"].as_object().into_iter().flatten().for_each(|(name, value)| table["properties"][name] = value.clone())
-        }
+        "set-properties" => update["updates"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .for_each(|(name, value)| table["properties"][name] = value.clone()),
         "add-schema" => {
             table["last-column-id"] = update["last-column-id"].clone();
             array(&mut table["schemas"]).push(update["schema"].clone());
         }
-        "set-current-schema" => table["current-schema-id"] = json!(array(&mut table["schemas"]).last().map(|schema| &schema["schema-id"])),
+        "set-current-schema" => {
+            table["current-schema-id"] =
+                json!(array(&mut table["schemas"]).last().map(|schema| &schema["schema-id"]))
+        }
         "remove-snapshots" => {
-            let ids = std::collections::BTreeSet::from_iter(update["snapshot-ids"].as_array().into_iter().flatten().map(Value::as_i64));
+            let ids = std::collections::BTreeSet::from_iter(
+                update["snapshot-ids"].as_array().into_iter().flatten().map(Value::as_i64),
+            );
             let is_removed = |entry: &Value| ids.contains(&entry["snapshot-id"].as_i64());
             for name in ["snapshots", "statistics", "partition-statistics"] {
                 array(&mut table[name]).retain(|entry| !is_removed(entry));

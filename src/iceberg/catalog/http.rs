@@ -41,7 +41,13 @@ impl CatalogClient {
         let mut may_log_in = true;
         loop {
             match self.send(self.request(path, body).await?, "the Iceberg catalog").await {
-                Err(error) if error.sqlstate() == UNAUTHORIZED && self.token.lock().take().is_some() && may_log_in => may_log_in = false,
+                Err(error)
+                    if error.sqlstate() == UNAUTHORIZED
+                        && self.token.lock().take().is_some()
+                        && may_log_in =>
+                {
+                    may_log_in = false
+                }
                 result => return result,
             }
         }
@@ -51,19 +57,33 @@ impl CatalogClient {
         let url = format!("{}/v1/{path}", self.settings.uri);
         let body = body.map(Value::to_string);
         let mut request = match &body {
-            Some(body) => client()?.post(url).header("content-type", "application/json").body(body.clone()),
+            Some(body) => {
+                client()?.post(url).header("content-type", "application/json").body(body.clone())
+            }
             None => client()?.get(url),
         };
-        request = self.settings.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+        request = self
+            .settings
+            .headers
+            .iter()
+            .fold(request, |request, (name, value)| request.header(name, value));
         if self.settings.vended_credentials {
             request = request.header("x-iceberg-access-delegation", "vended-credentials");
         }
         if let Some(token) = self.token().await? {
             request = request.bearer_auth(token.trim());
         }
-        let mut request = request.build().map_err(|_| invalid("the catalog's URI, token or headers are not valid in HTTP"))?;
+        let mut request = request
+            .build()
+            .map_err(|_| invalid("the catalog's URI, token or headers are not valid in HTTP"))?;
         if let Some(signer) = &self.settings.signer {
-            let signature = signer.sign(request.method().as_str(), request.url().as_str(), body.unwrap_or_default().as_bytes()).await?;
+            let signature = signer
+                .sign(
+                    request.method().as_str(),
+                    request.url().as_str(),
+                    body.unwrap_or_default().as_bytes(),
+                )
+                .await?;
             request.headers_mut().extend(signature);
         }
         Ok(request)
@@ -71,17 +91,29 @@ impl CatalogClient {
 
     /// The client credentials flow of OAuth 2.
     async fn token(&self) -> Result<Option<String>> {
-        let Some(credential) = &self.settings.credential else { return Ok(self.settings.token.clone()) };
+        let Some(credential) = &self.settings.credential else {
+            return Ok(self.settings.token.clone());
+        };
         let known = self.token.lock().clone();
         if let Some((token, _)) = known.as_ref().filter(|(_, renewal)| clock::now() < *renewal) {
             return Ok(Some(token.clone()));
         }
         let (id, secret) = credential.split_once(':').unwrap_or(("", credential));
         let scope = self.settings.scope.as_deref().unwrap_or("catalog");
-        let fields = [("grant_type", "client_credentials"), ("client_id", id), ("client_secret", secret), ("scope", scope)];
-        let form =
-            form_urlencoded::Serializer::new(String::new()).extend_pairs(fields.iter().filter(|(_, value)| !value.is_empty())).finish();
-        let url = self.settings.token_uri.clone().unwrap_or_else(|| format!("{}/v1/oauth/tokens", self.settings.uri));
+        let fields = [
+            ("grant_type", "client_credentials"),
+            ("client_id", id),
+            ("client_secret", secret),
+            ("scope", scope),
+        ];
+        let form = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(fields.iter().filter(|(_, value)| !value.is_empty()))
+            .finish();
+        let url = self
+            .settings
+            .token_uri
+            .clone()
+            .unwrap_or_else(|| format!("{}/v1/oauth/tokens", self.settings.uri));
         let is_catalog = url.starts_with(&format!("{}/", self.settings.uri));
         let headers = self.settings.headers.iter().filter(|_| is_catalog);
         let request = headers
@@ -89,15 +121,27 @@ impl CatalogClient {
             .header("content-type", "application/x-www-form-urlencoded")
             .body(form)
             .build();
-        let answer = match (self.send(request.map_err(|_| invalid("the token endpoint is not a URL"))?, "the token endpoint").await, known)
-        {
+        let answer = match (
+            self.send(
+                request.map_err(|_| invalid("the token endpoint is not a URL"))?,
+                "the token endpoint",
+            )
+            .await,
+            known,
+        ) {
             (Ok(answer), _) => answer,
             // It is renewed early, so it may still be valid.
             (Err(_), Some((token, _))) => return Ok(Some(token)),
-            (Err(error), None) => return Err(Error::new(error.kind(), UNAUTHORIZED, error.message())),
+            (Err(error), None) => {
+                return Err(Error::new(error.kind(), UNAUTHORIZED, error.message()));
+            }
         };
-        let token = answer["access_token"].as_str().ok_or_else(|| Error::unavailable("the token endpoint has returned no access_token"))?;
-        let lifetime = Duration::from_secs(answer["expires_in"].as_u64().unwrap_or(u64::MAX).min(MAX_TOKEN_SECONDS));
+        let token = answer["access_token"]
+            .as_str()
+            .ok_or_else(|| Error::unavailable("the token endpoint has returned no access_token"))?;
+        let lifetime = Duration::from_secs(
+            answer["expires_in"].as_u64().unwrap_or(u64::MAX).min(MAX_TOKEN_SECONDS),
+        );
         *self.token.lock() = Some((token.to_owned(), clock::now() + lifetime / 2));
         Ok(Some(token.to_owned()))
     }
@@ -106,17 +150,34 @@ impl CatalogClient {
     fn redacted(&self, text: &str) -> String {
         let RestSettings { headers, token, credential, .. } = &self.settings;
         let issued = self.token.lock().as_ref().map(|(token, _)| token.clone());
-        let secret = credential.as_deref().map(|credential| credential.split_once(':').map_or(credential, |(_, secret)| secret));
-        let headers = headers.iter().map(|(_, value)| value.as_str()).filter(|value| value.len() >= MIN_SECRET_BYTES);
-        let secrets = [issued.as_deref(), token.as_deref(), secret].into_iter().flatten().chain(headers).map(str::trim);
-        secrets.filter(|secret| !secret.is_empty()).fold(text.to_owned(), |text, secret| text.replace(secret, "***"))
+        let secret = credential
+            .as_deref()
+            .map(|credential| credential.split_once(':').map_or(credential, |(_, secret)| secret));
+        let headers = headers
+            .iter()
+            .map(|(_, value)| value.as_str())
+            .filter(|value| value.len() >= MIN_SECRET_BYTES);
+        let secrets = [issued.as_deref(), token.as_deref(), secret]
+            .into_iter()
+            .flatten()
+            .chain(headers)
+            .map(str::trim);
+        secrets
+            .filter(|secret| !secret.is_empty())
+            .fold(text.to_owned(), |text, secret| text.replace(secret, "***"))
     }
 
     async fn send(&self, mut request: Request, server: &str) -> Result<Value> {
         let lost = |error: reqwest::Error| {
             let error = error.without_url();
-            let cause = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source()).last();
-            Error::unavailable(format!("cannot reach {server}: {}", cause.map(ToString::to_string).unwrap_or_default()))
+            let cause = std::iter::successors(Some(&error as &dyn std::error::Error), |error| {
+                error.source()
+            })
+            .last();
+            Error::unavailable(format!(
+                "cannot reach {server}: {}",
+                cause.map(ToString::to_string).unwrap_or_default()
+            ))
         };
         *request.timeout_mut() = Some(self.settings.timeout);
         let mut response = client()?.execute(request).await.map_err(lost)?;
@@ -124,15 +185,26 @@ impl CatalogClient {
         while let Some(chunk) = response.chunk().await.map_err(lost)? {
             bytes.extend_from_slice(&chunk);
             if bytes.len() as u64 > MAX_METADATA_BYTES {
-                return Err(Error::unavailable(format!("the response of {server} is larger than {} MiB", MAX_METADATA_BYTES >> 20)));
+                return Err(Error::unavailable(format!(
+                    "the response of {server} is larger than {} MiB",
+                    MAX_METADATA_BYTES >> 20
+                )));
             }
         }
         let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        let reason =
-            [&json["error"]["message"], &json["message"], &json["error_description"], &json["error"]].into_iter().find_map(Value::as_str);
+        let reason = [
+            &json["error"]["message"],
+            &json["message"],
+            &json["error_description"],
+            &json["error"],
+        ]
+        .into_iter()
+        .find_map(Value::as_str);
         let mut message = format!("{server} has answered {}", response.status());
         if let Some(reason) = reason {
-            message.extend(": ".chars().chain(self.redacted(reason).chars().take(MAX_QUOTED_CHARACTERS)));
+            message.extend(
+                ": ".chars().chain(self.redacted(reason).chars().take(MAX_QUOTED_CHARACTERS)),
+            );
         }
         Err(match response.status().as_u16() {
             200..300 if json.is_object() => return Ok(json),

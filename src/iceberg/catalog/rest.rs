@@ -31,63 +31,102 @@ pub(crate) struct RestCatalog {
 
 impl RestCatalog {
     pub async fn connect(settings: RestSettings) -> Result<Self> {
-        let query = settings.warehouse.as_deref().map(|name| format!("?warehouse={}", percent_encoded(name))).unwrap_or_default();
+        let query = settings
+            .warehouse
+            .as_deref()
+            .map(|name| format!("?warehouse={}", percent_encoded(name)))
+            .unwrap_or_default();
         let client = CatalogClient::new(settings);
-        let config = client.call(&format!("config{query}"), None).await.map_err(|error| match error.sqlstate() {
-            SqlState::UNDEFINED_TABLE => {
-                invalid(error.message()).with_hint("Check catalog.uri, which ends before /v1, and warehouse.path.")
-            }
-            _ => error,
-        })?;
-        let setting = |name: &str| config["overrides"][name].as_str().or(config["defaults"][name].as_str());
+        let config =
+            client.call(&format!("config{query}"), None).await.map_err(|error| {
+                match error.sqlstate() {
+                    SqlState::UNDEFINED_TABLE => invalid(error.message())
+                        .with_hint("Check catalog.uri, which ends before /v1, and warehouse.path."),
+                    _ => error,
+                }
+            })?;
+        let setting =
+            |name: &str| config["overrides"][name].as_str().or(config["defaults"][name].as_str());
         let namespaces_path =
-            format!("{}/namespaces", setting("prefix").unwrap_or_default().trim_end_matches('/')).trim_start_matches('/').to_owned();
-        let levels = Vec::from_iter(client.settings.namespace.iter().map(|level| percent_encoded(level)));
-        let tables_path = format!("{namespaces_path}/{}/tables", levels.join(setting("namespace-separator").unwrap_or("%1F")));
+            format!("{}/namespaces", setting("prefix").unwrap_or_default().trim_end_matches('/'))
+                .trim_start_matches('/')
+                .to_owned();
+        let levels =
+            Vec::from_iter(client.settings.namespace.iter().map(|level| percent_encoded(level)));
+        let tables_path = format!(
+            "{namespaces_path}/{}/tables",
+            levels.join(setting("namespace-separator").unwrap_or("%1F"))
+        );
         Ok(RestCatalog { client, config, namespaces_path, tables_path, storage: Mutex::default() })
     }
 
     async fn call_table(&self, body: Option<&Value>) -> Result<Value> {
         let RestSettings { namespace, table, .. } = &self.client.settings;
-        self.client.call(&format!("{}/{}", self.tables_path, percent_encoded(table)), body).await.map_err(|error| match error.sqlstate() {
-            state @ SqlState::UNDEFINED_TABLE => {
-                Error::user(state, format!("Iceberg table \"{}.{table}\" does not exist", namespace.join(".")))
-            }
-            _ => error,
-        })
+        self.client
+            .call(&format!("{}/{}", self.tables_path, percent_encoded(table)), body)
+            .await
+            .map_err(|error| match error.sqlstate() {
+                state @ SqlState::UNDEFINED_TABLE => Error::user(
+                    state,
+                    format!("Iceberg table \"{}.{table}\" does not exist", namespace.join(".")),
+                ),
+                _ => error,
+            })
     }
 
     pub async fn load(&self) -> Result<TableMetadata> {
         let mut answer = self.call_table(None).await?;
-        let general = [&self.config["defaults"], &self.config["overrides"], &answer["config"]].map(|config| ("", config));
+        let general = [&self.config["defaults"], &self.config["overrides"], &answer["config"]]
+            .map(|config| ("", config));
         let scoped = answer["storage-credentials"]
             .as_array()
             .into_iter()
             .flatten()
             .filter_map(|one| Some((one["prefix"].as_str()?, &one["config"])));
-        let mut by_prefix = Vec::from_iter(general.into_iter().chain(scoped).map(|(prefix, config)| (normalized(prefix), config.clone())));
+        let mut by_prefix = Vec::from_iter(
+            general
+                .into_iter()
+                .chain(scoped)
+                .map(|(prefix, config)| (normalized(prefix), config.clone())),
+        );
         by_prefix.sort_by_key(|(prefix, _)| prefix.len());
-        let expiries =
-            by_prefix.iter().filter_map(|(_, config)| config.as_object()).flatten().filter(|(name, _)| name.contains("expires-at-ms"));
+        let expiries = by_prefix
+            .iter()
+            .filter_map(|(_, config)| config.as_object())
+            .flatten()
+            .filter(|(name, _)| name.contains("expires-at-ms"));
         let now = clock::unix_millis();
-        let expiry = expiries.filter_map(|(_, time)| time.as_str()?.parse().ok()).fold(now + ASSUMED_LIFETIME_MS, u64::min);
+        let expiry = expiries
+            .filter_map(|(_, time)| time.as_str()?.parse().ok())
+            .fold(now + ASSUMED_LIFETIME_MS, u64::min);
         *self.storage.lock() = StorageConfig { by_prefix, renewal_ms: now.midpoint(expiry) };
         TableMetadata::parse(answer["metadata"].take())
     }
 
     /// Completes the user's parameters for the store of a location. Vended credentials replace the user's.
-    pub async fn add_store_parameters(&self, location: &str, parameters: &mut BTreeMap<String, String>) -> Result<()> {
+    pub async fn add_store_parameters(
+        &self,
+        location: &str,
+        parameters: &mut BTreeMap<String, String>,
+    ) -> Result<()> {
         let is_vended = self.client.settings.vended_credentials;
         if is_vended && clock::unix_millis() > self.storage.lock().renewal_ms {
             self.load().await?;
         }
         let own = parameters.clone();
         let storage = self.storage.lock();
-        let configs =
-            storage.by_prefix.iter().filter(|(prefix, _)| location.starts_with(prefix)).filter_map(|(_, config)| config.as_object());
+        let configs = storage
+            .by_prefix
+            .iter()
+            .filter(|(prefix, _)| location.starts_with(prefix))
+            .filter_map(|(_, config)| config.as_object());
         for (name, value) in configs.flatten() {
             let parameter = match name.as_str() {
-                _ if name.strip_prefix("adls.sas-token.").is_some_and(|account| location.contains(&format!("@{account}"))) && is_vended => {
+                _ if name
+                    .strip_prefix("adls.sas-token.")
+                    .is_some_and(|account| location.contains(&format!("@{account}")))
+                    && is_vended =>
+                {
                     "sas_token"
                 }
                 _ if !location.starts_with("s3:") => continue,
@@ -107,20 +146,34 @@ impl RestCatalog {
     pub async fn create(&self, mut request: Value) -> Result<()> {
         let RestSettings { namespace, table, .. } = &self.client.settings;
         request["name"] = json!(table);
-        let existing =
-            |result: Result<Value>| result.map(drop).or_else(|error| if error.kind() == ErrorKind::Conflict { Ok(()) } else { Err(error) });
-        let found = self.client.call(self.tables_path.strip_suffix("/tables").unwrap_or_default(), None).await;
+        let existing = |result: Result<Value>| {
+            result.map(drop).or_else(|error| {
+                if error.kind() == ErrorKind::Conflict { Ok(()) } else { Err(error) }
+            })
+        };
+        let found = self
+            .client
+            .call(self.tables_path.strip_suffix("/tables").unwrap_or_default(), None)
+            .await;
         // Glue chooses no location.
         let folder = found.as_ref().ok().and_then(|found| found["properties"]["location"].as_str());
-        if let Some(folder) = folder.filter(|_| self.client.settings.signer.is_some() && request["location"].is_null()) {
+        if let Some(folder) = folder
+            .filter(|_| self.client.settings.signer.is_some() && request["location"].is_null())
+        {
             request["location"] = format!("{}/{table}", folder.trim_end_matches('/')).into();
         }
         if found.is_err_and(|error| error.sqlstate() == SqlState::UNDEFINED_TABLE) {
             for levels in 1..=namespace.len() {
-                let created =
-                    self.client.call(&self.namespaces_path, Some(&json!({"namespace": namespace[..levels], "properties": {}}))).await;
+                let created = self
+                    .client
+                    .call(
+                        &self.namespaces_path,
+                        Some(&json!({"namespace": namespace[..levels], "properties": {}})),
+                    )
+                    .await;
                 // An outer level may exist without our privilege to create it.
-                existing(created).or_else(|error| if levels < namespace.len() { Ok(()) } else { Err(error) })?;
+                existing(created)
+                    .or_else(|error| if levels < namespace.len() { Ok(()) } else { Err(error) })?;
             }
         }
         existing(self.client.call(&self.tables_path, Some(&request)).await)
@@ -144,6 +197,7 @@ impl RestCatalog {
         let mut answer =
             self.call_table(Some(&json!({"identifier": identifier, "requirements": requirements, "updates": updates}))).await?;
         // The commit may have landed all the same.
-        TableMetadata::parse(answer["metadata"].take()).map_err(|error| Error::unavailable(error.message()))
+        TableMetadata::parse(answer["metadata"].take())
+            .map_err(|error| Error::unavailable(error.message()))
     }
 }

@@ -40,7 +40,8 @@ impl SingleValue {
     pub fn compare(&self, other: &Self) -> Option<Ordering> {
         match (self, other) {
             (Self::Float(a), Self::Float(b)) => f64::from_bits(*a).partial_cmp(&f64::from_bits(*b)),
-            _ => (std::mem::discriminant(self) == std::mem::discriminant(other)).then(|| self.cmp(other)),
+            _ => (std::mem::discriminant(self) == std::mem::discriminant(other))
+                .then(|| self.cmp(other)),
         }
     }
 
@@ -49,13 +50,21 @@ impl SingleValue {
         use IcebergType as T;
         Some(match (of, bytes.len()) {
             (T::Boolean, 1) => Self::Integer((bytes[0] != 0).into()),
-            (T::Int | T::Long | T::Date, 4) => Self::Integer(i32::from_le_bytes(bytes.try_into().ok()?).into()),
-            (T::Int | T::Long | T::Time | T::Timestamp(..), 8) => Self::Integer(i64::from_le_bytes(bytes.try_into().ok()?).into()),
-            (T::Float | T::Double, 4) => Self::float(f32::from_le_bytes(bytes.try_into().ok()?).into()),
-            (T::Double, 8) => Self::float(f64::from_le_bytes(bytes.try_into().ok()?)),
-            (T::Decimal(..), 1..=16) => {
-                Self::Integer(bytes[1..].iter().fold(bytes[0].cast_signed().into(), |value: i128, byte| value << 8 | i128::from(*byte)))
+            (T::Int | T::Long | T::Date, 4) => {
+                Self::Integer(i32::from_le_bytes(bytes.try_into().ok()?).into())
             }
+            (T::Int | T::Long | T::Time | T::Timestamp(..), 8) => {
+                Self::Integer(i64::from_le_bytes(bytes.try_into().ok()?).into())
+            }
+            (T::Float | T::Double, 4) => {
+                Self::float(f32::from_le_bytes(bytes.try_into().ok()?).into())
+            }
+            (T::Double, 8) => Self::float(f64::from_le_bytes(bytes.try_into().ok()?)),
+            (T::Decimal(..), 1..=16) => Self::Integer(
+                bytes[1..].iter().fold(bytes[0].cast_signed().into(), |value: i128, byte| {
+                    value << 8 | i128::from(*byte)
+                }),
+            ),
             (T::String | T::Binary | T::Fixed(_), _) | (T::Uuid, 16) => Self::Bytes(bytes.to_vec()),
             _ => return None,
         })
@@ -64,10 +73,14 @@ impl SingleValue {
     pub fn to_bytes(&self, of: &IcebergType) -> Vec<u8> {
         match (self, of) {
             (Self::Integer(value), IcebergType::Boolean) => vec![*value as u8],
-            (Self::Integer(value), IcebergType::Int | IcebergType::Date) => (*value as i32).to_le_bytes().into(),
+            (Self::Integer(value), IcebergType::Int | IcebergType::Date) => {
+                (*value as i32).to_le_bytes().into()
+            }
             (Self::Integer(value), IcebergType::Decimal(..)) => minimal_bytes(*value),
             (Self::Integer(value), _) => (*value as i64).to_le_bytes().into(),
-            (Self::Float(bits), IcebergType::Float) => (f64::from_bits(*bits) as f32).to_le_bytes().into(),
+            (Self::Float(bits), IcebergType::Float) => {
+                (f64::from_bits(*bits) as f32).to_le_bytes().into()
+            }
             (Self::Float(bits), _) => bits.to_le_bytes().into(),
             (Self::Bytes(bytes), _) => bytes.clone(),
         }
@@ -81,9 +94,12 @@ impl SingleValue {
             Datum::Real(value) => Some(Self::float((*value).into())),
             Datum::Double(value) => Some(Self::float(*value)),
             Datum::Text(text) if *of == IcebergType::Uuid => {
-                eddyline_formats::hexadecimal(&String::from_utf8_lossy(text).replace('-', "")).map(Self::Bytes)
+                eddyline_formats::hexadecimal(&String::from_utf8_lossy(text).replace('-', ""))
+                    .map(Self::Bytes)
             }
-            Datum::Text(bytes) | Datum::Bytes(bytes) => Self::from_bytes(bytes, of).or_else(|| Some(Self::Bytes(bytes.to_vec()))),
+            Datum::Text(bytes) | Datum::Bytes(bytes) => {
+                Self::from_bytes(bytes, of).or_else(|| Some(Self::Bytes(bytes.to_vec())))
+            }
             _ => None,
         }
     }
@@ -91,9 +107,12 @@ impl SingleValue {
     pub fn to_avro(&self, of: &IcebergType) -> Datum<'_> {
         match (self, of) {
             (Self::Integer(value), IcebergType::Boolean) => Datum::Boolean(*value != 0),
-            (Self::Integer(value), IcebergType::Decimal(precision, _)) => {
-                Datum::Bytes(value.to_be_bytes()[16 - decimal_bytes(*precision).max(minimal_bytes(*value).len())..].to_vec().into())
-            }
+            (Self::Integer(value), IcebergType::Decimal(precision, _)) => Datum::Bytes(
+                value.to_be_bytes()
+                    [16 - decimal_bytes(*precision).max(minimal_bytes(*value).len())..]
+                    .to_vec()
+                    .into(),
+            ),
             (Self::Integer(value), _) => Datum::Integer(*value as i64),
             (Self::Float(bits), IcebergType::Float) => Datum::Real(f64::from_bits(*bits) as f32),
             (Self::Float(bits), _) => Datum::Double(f64::from_bits(*bits)),
@@ -106,15 +125,27 @@ impl SingleValue {
     pub fn of_array(array: &dyn Array) -> Result<Vec<Option<Self>>> {
         let bytes = |value: Option<&[u8]>| value.map(|bytes| Self::Bytes(bytes.to_vec()));
         Ok(match array.data_type() {
-            DataType::Decimal128(..) => array.as_primitive::<Decimal128Type>().iter().map(|value| value.map(Self::Integer)).collect(),
-            DataType::Float32 | DataType::Float64 => {
-                cast(array, &DataType::Float64)?.as_primitive::<Float64Type>().iter().map(|value| value.map(Self::float)).collect()
+            DataType::Decimal128(..) => array
+                .as_primitive::<Decimal128Type>()
+                .iter()
+                .map(|value| value.map(Self::Integer))
+                .collect(),
+            DataType::Float32 | DataType::Float64 => cast(array, &DataType::Float64)?
+                .as_primitive::<Float64Type>()
+                .iter()
+                .map(|value| value.map(Self::float))
+                .collect(),
+            DataType::Utf8 | DataType::Binary => {
+                cast(array, &DataType::Binary)?.as_binary::<i32>().iter().map(bytes).collect()
             }
-            DataType::Utf8 | DataType::Binary => cast(array, &DataType::Binary)?.as_binary::<i32>().iter().map(bytes).collect(),
-            DataType::FixedSizeBinary(_) => array.as_fixed_size_binary().iter().map(bytes).collect(),
-            _ => {
-                cast(array, &DataType::Int64)?.as_primitive::<Int64Type>().iter().map(|value| Some(Self::Integer(value?.into()))).collect()
+            DataType::FixedSizeBinary(_) => {
+                array.as_fixed_size_binary().iter().map(bytes).collect()
             }
+            _ => cast(array, &DataType::Int64)?
+                .as_primitive::<Int64Type>()
+                .iter()
+                .map(|value| Some(Self::Integer(value?.into())))
+                .collect(),
         })
     }
 
@@ -122,11 +153,17 @@ impl SingleValue {
     pub fn to_array(&self, of: &IcebergType) -> Result<ArrayRef> {
         let to = of.to_arrow()?;
         let array = match (self, of) {
-            (Self::Integer(value), IcebergType::Decimal(..)) => Arc::new(Decimal128Array::from(vec![*value]).with_data_type(to)),
+            (Self::Integer(value), IcebergType::Decimal(..)) => {
+                Arc::new(Decimal128Array::from(vec![*value]).with_data_type(to))
+            }
             (Self::Integer(value), _) => cast(&Int64Array::from(vec![*value as i64]), &to)?,
             (Self::Float(bits), _) => cast(&Float64Array::from(vec![f64::from_bits(*bits)]), &to)?,
             (Self::Bytes(bytes), _) => cast(&BinaryArray::from(vec![bytes.as_slice()]), &to)?,
         };
-        if array.is_null(0) { Err(malformed(format_args!("a value is not of type {of}"))) } else { Ok(array) }
+        if array.is_null(0) {
+            Err(malformed(format_args!("a value is not of type {of}")))
+        } else {
+            Ok(array)
+        }
     }
 }

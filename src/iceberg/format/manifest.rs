@@ -106,7 +106,8 @@ pub(super) fn record<'a>(fields: Vec<(&'a str, Datum<'a>)>) -> Datum<'a> {
 }
 
 fn text<'a>(record: &'a Datum<'a>, name: &str) -> Result<&'a str> {
-    let found = if let Datum::Text(text) = member(record, name) { str::from_utf8(text).ok() } else { None };
+    let found =
+        if let Datum::Text(text) = member(record, name) { str::from_utf8(text).ok() } else { None };
     found.ok_or_else(|| malformed(format_args!("an entry has no {name}")))
 }
 
@@ -119,7 +120,9 @@ pub(crate) fn read_list(bytes: &[u8], table: &TableMetadata) -> Result<Vec<Manif
     read_container(bytes, &mut |entry| {
         let number = |name| integer(member(entry, name));
         let spec_id = number("partition_spec_id").unwrap_or(0) as i32;
-        let summaries = items(member(entry, "partitions")).iter().zip(table.partition_types(table.spec(spec_id)?));
+        let summaries = items(member(entry, "partitions"))
+            .iter()
+            .zip(table.partition_types(table.spec(spec_id)?));
         let partitions = summaries.map(|(summary, of)| StoredBounds {
             lower: bound(member(summary, "lower_bound"), &of),
             upper: bound(member(summary, "upper_bound"), &of),
@@ -147,7 +150,8 @@ pub(crate) fn read_list(bytes: &[u8], table: &TableMetadata) -> Result<Vec<Manif
 }
 
 pub(crate) fn write_list(manifests: &[ManifestFile], table: &TableMetadata) -> Result<Vec<u8>> {
-    let entries = manifests.iter().map(|manifest| manifest.list_entry(table)).collect::<Result<Vec<_>>>()?;
+    let entries =
+        manifests.iter().map(|manifest| manifest.list_entry(table)).collect::<Result<Vec<_>>>()?;
     write_container(
         &manifest_schemas::manifest_file(table.format_version),
         &[("format-version", table.format_version.to_string())],
@@ -188,33 +192,59 @@ impl ManifestFile {
         let number = |name| integer(member(file, name)).or_else(|| integer(member(entry, name)));
         let wrong = |name: &str| malformed(format_args!("an entry has an invalid {name}"));
         let statuses = [EntryStatus::Existing, EntryStatus::Added, EntryStatus::Deleted];
-        let status = *number("status").and_then(|at| statuses.get(at as usize)).ok_or_else(|| wrong("status"))?;
+        let status = *number("status")
+            .and_then(|at| statuses.get(at as usize))
+            .ok_or_else(|| wrong("status"))?;
         let kinds = [ContentKind::Data, ContentKind::PositionDeletes, ContentKind::EqualityDeletes];
-        let kind = *kinds.get(number("content").unwrap_or(0) as usize).ok_or_else(|| wrong("content"))?;
-        let values = if let Datum::Record(values) = member(file, "partition") { values.as_slice() } else { &[] };
+        let kind =
+            *kinds.get(number("content").unwrap_or(0) as usize).ok_or_else(|| wrong("content"))?;
+        let values = if let Datum::Record(values) = member(file, "partition") {
+            values.as_slice()
+        } else {
+            &[]
+        };
         let metrics = FileMetrics::of_record(file)?;
         // Older writers say only by the bounds that position deletes are for one file.
         let only_path = || {
-            let paths = (kind == ContentKind::PositionDeletes).then(|| metrics.bounds(&position_delete_fields()[0]))?;
-            let SingleValue::Bytes(path) = paths.lower.as_ref().filter(|_| paths.lower == paths.upper)? else { return None };
+            let paths = (kind == ContentKind::PositionDeletes)
+                .then(|| metrics.bounds(&position_delete_fields()[0]))?;
+            let SingleValue::Bytes(path) =
+                paths.lower.as_ref().filter(|_| paths.lower == paths.upper)?
+            else {
+                return None;
+            };
             str::from_utf8(path).ok().map(Arc::from)
         };
         Ok(ContentFile {
             status,
             snapshot_id: number("snapshot_id").unwrap_or(self.snapshot_id),
             sequence_number: number("sequence_number").unwrap_or(self.sequence_number),
-            file_sequence_number: number("file_sequence_number")
-                .or(Some(self.sequence_number).filter(|number| status == EntryStatus::Added || *number == 0)),
+            file_sequence_number: number("file_sequence_number").or(Some(self.sequence_number)
+                .filter(|number| status == EntryStatus::Added || *number == 0)),
             kind,
             path: text(file, "file_path")?.into(),
             format: text(file, "file_format")?.to_uppercase(),
             spec_id: self.spec_id,
-            partition: values.iter().zip(types).map(|((_, value), of)| SingleValue::from_avro(value, of)).collect(),
-            rows: number("record_count").and_then(|rows| rows.try_into().ok()).ok_or_else(|| wrong("record_count"))?,
-            size_bytes: number("file_size_in_bytes").and_then(|size| size.try_into().ok()).ok_or_else(|| wrong("file_size_in_bytes"))?,
-            equality_ids: items(member(file, "equality_ids")).iter().filter_map(|id| Some(integer(id)? as i32)).collect(),
+            partition: values
+                .iter()
+                .zip(types)
+                .map(|((_, value), of)| SingleValue::from_avro(value, of))
+                .collect(),
+            rows: number("record_count")
+                .and_then(|rows| rows.try_into().ok())
+                .ok_or_else(|| wrong("record_count"))?,
+            size_bytes: number("file_size_in_bytes")
+                .and_then(|size| size.try_into().ok())
+                .ok_or_else(|| wrong("file_size_in_bytes"))?,
+            equality_ids: items(member(file, "equality_ids"))
+                .iter()
+                .filter_map(|id| Some(integer(id)? as i32))
+                .collect(),
             first_row_id: number("first_row_id"),
-            referenced_file: text(file, "referenced_data_file").ok().map(Arc::from).or_else(only_path),
+            referenced_file: text(file, "referenced_data_file")
+                .ok()
+                .map(Arc::from)
+                .or_else(only_path),
             vector: number("content_offset").zip(number("content_size_in_bytes")),
             metrics,
         })
@@ -225,8 +255,12 @@ impl ManifestFile {
         let types = table.partition_types(spec);
         let names = Vec::from_iter(spec.fields.iter().map(|field| avro_name(&field.name)));
         let entries = self.entries.iter().map(|file| {
-            let values = file.partition.iter().zip(&types).map(|(value, of)| value.as_ref().map_or(Datum::Null, |value| value.to_avro(of)));
-            let equality_ids = Vec::from_iter(file.equality_ids.iter().map(|id| Datum::Integer((*id).into())));
+            let values =
+                file.partition.iter().zip(&types).map(|(value, of)| {
+                    value.as_ref().map_or(Datum::Null, |value| value.to_avro(of))
+                });
+            let equality_ids =
+                Vec::from_iter(file.equality_ids.iter().map(|id| Datum::Integer((*id).into())));
             let mut data_file = record(vec![
                 ("content", Datum::Integer(file.kind as i64)),
                 ("file_path", Datum::text(&file.path)),
@@ -234,13 +268,21 @@ impl ManifestFile {
                 ("partition", record(names.iter().map(String::as_str).zip(values).collect())),
                 ("record_count", Datum::Integer(file.rows.into())),
                 ("file_size_in_bytes", Datum::Integer(file.size_bytes as i64)),
-                ("equality_ids", if equality_ids.is_empty() { Datum::Null } else { Datum::List(equality_ids) }),
+                (
+                    "equality_ids",
+                    if equality_ids.is_empty() { Datum::Null } else { Datum::List(equality_ids) },
+                ),
                 ("first_row_id", nullable(file.first_row_id)),
-                ("referenced_data_file", file.referenced_file.as_deref().map_or(Datum::Null, Datum::text)),
+                (
+                    "referenced_data_file",
+                    file.referenced_file.as_deref().map_or(Datum::Null, Datum::text),
+                ),
                 ("content_offset", nullable(file.vector.map(|(offset, _)| offset))),
                 ("content_size_in_bytes", nullable(file.vector.map(|(_, length)| length))),
             ]);
-            if let (Datum::Record(fields), Datum::Record(metrics)) = (&mut data_file, file.metrics.to_record()) {
+            if let (Datum::Record(fields), Datum::Record(metrics)) =
+                (&mut data_file, file.metrics.to_record())
+            {
                 fields.extend(metrics);
             }
             record(vec![
@@ -252,8 +294,16 @@ impl ManifestFile {
             ])
         });
         // Readers bind the spec to this schema, and the current one may have dropped a partition's source.
-        let has_sources = |fields| spec.fields.iter().all(|field| super::schema::field_by_id(fields, field.source_id).is_some());
-        let schema = table.schemas.iter().find(|schema| has_sources(&schema.fields)).unwrap_or(table.schema());
+        let has_sources = |fields| {
+            spec.fields
+                .iter()
+                .all(|field| super::schema::field_by_id(fields, field.source_id).is_some())
+        };
+        let schema = table
+            .schemas
+            .iter()
+            .find(|schema| has_sources(&schema.fields))
+            .unwrap_or(table.schema());
         let header = [
             ("schema", schema.to_json().to_string()),
             ("schema-id", schema.schema_id.to_string()),
@@ -262,24 +312,37 @@ impl ManifestFile {
             ("format-version", table.format_version.to_string()),
             ("content", if self.has_deletes { "deletes" } else { "data" }.to_owned()),
         ];
-        write_container(&manifest_schemas::manifest_entry(table.format_version, spec, &types), &header, &Vec::from_iter(entries))
+        write_container(
+            &manifest_schemas::manifest_entry(table.format_version, spec, &types),
+            &header,
+            &Vec::from_iter(entries),
+        )
     }
 
     fn list_entry(&self, table: &TableMetadata) -> Result<Datum<'_>> {
-        let summaries = table.partition_types(table.spec(self.spec_id)?).into_iter().enumerate().map(|(at, of)| {
-            let values = self.entries.iter().map(|file| file.partition.get(at).and_then(Option::as_ref));
-            let is_nan = |value: &&SingleValue| value.compare(value).is_none();
-            let ordered = values.clone().flatten().filter(|value| !is_nan(value));
-            // The bits decide between the two zeros.
-            let order = |a: &&SingleValue, b: &&SingleValue| a.compare(b).filter(|order| order.is_ne()).unwrap_or_else(|| b.cmp(a));
-            let bytes = |value: Option<&SingleValue>| value.map_or(Datum::Null, |value| Datum::Bytes(value.to_bytes(&of).into()));
-            record(vec![
-                ("contains_null", Datum::Boolean(values.clone().any(|value| value.is_none()))),
-                ("contains_nan", Datum::Boolean(values.flatten().any(|value| is_nan(&value)))),
-                ("lower_bound", bytes(ordered.clone().min_by(order))),
-                ("upper_bound", bytes(ordered.max_by(order))),
-            ])
-        });
+        let summaries = table
+            .partition_types(table.spec(self.spec_id)?)
+            .into_iter()
+            .enumerate()
+            .map(|(at, of)| {
+                let values =
+                    self.entries.iter().map(|file| file.partition.get(at).and_then(Option::as_ref));
+                let is_nan = |value: &&SingleValue| value.compare(value).is_none();
+                let ordered = values.clone().flatten().filter(|value| !is_nan(value));
+                // The bits decide between the two zeros.
+                let order = |a: &&SingleValue, b: &&SingleValue| {
+                    a.compare(b).filter(|order| order.is_ne()).unwrap_or_else(|| b.cmp(a))
+                };
+                let bytes = |value: Option<&SingleValue>| {
+                    value.map_or(Datum::Null, |value| Datum::Bytes(value.to_bytes(&of).into()))
+                };
+                record(vec![
+                    ("contains_null", Datum::Boolean(values.clone().any(|value| value.is_none()))),
+                    ("contains_nan", Datum::Boolean(values.flatten().any(|value| is_nan(&value)))),
+                    ("lower_bound", bytes(ordered.clone().min_by(order))),
+                    ("upper_bound", bytes(ordered.max_by(order))),
+                ])
+            });
         let with = |status| self.entries.iter().filter(move |file| file.status == status);
         let files = |status| Datum::Integer(with(status).count() as i64);
         let rows = |status| Datum::Integer(with(status).map(|file| i64::from(file.rows)).sum());
@@ -289,7 +352,14 @@ impl ManifestFile {
             ("partition_spec_id", Datum::Integer(self.spec_id.into())),
             ("content", Datum::Integer(self.has_deletes.into())),
             ("sequence_number", Datum::Integer(self.sequence_number)),
-            ("min_sequence_number", Datum::Integer(self.live().map(|file| file.sequence_number).fold(self.sequence_number, i64::min))),
+            (
+                "min_sequence_number",
+                Datum::Integer(
+                    self.live()
+                        .map(|file| file.sequence_number)
+                        .fold(self.sequence_number, i64::min),
+                ),
+            ),
             ("added_snapshot_id", Datum::Integer(self.snapshot_id)),
             ("added_files_count", files(EntryStatus::Added)),
             ("existing_files_count", files(EntryStatus::Existing)),

@@ -23,7 +23,10 @@ fn list(id: i32, of: impl Into<Value>) -> Value {
 }
 
 fn by_column(id: i32, of: &str) -> Value {
-    let pair = record(&format!("k{id}_v{}", id + 1), vec![required(id, "key", "int"), required(id + 1, "value", of)]);
+    let pair = record(
+        &format!("k{id}_v{}", id + 1),
+        vec![required(id, "key", "int"), required(id + 1, "value", of)],
+    );
     json!({"type": "array", "logicalType": "map", "items": pair})
 }
 
@@ -61,10 +64,13 @@ fn partition_type(id: i32, of: &IcebergType) -> Value {
         IcebergType::Date => json!({"type": "int", "logicalType": "date"}),
         IcebergType::Time => json!({"type": "long", "logicalType": "time-micros"}),
         IcebergType::Timestamp(unit, is_utc) => {
-            let logical = if *unit == TimeUnit::Nanosecond { "timestamp-nanos" } else { "timestamp-micros" };
+            let logical =
+                if *unit == TimeUnit::Nanosecond { "timestamp-nanos" } else { "timestamp-micros" };
             json!({"type": "long", "logicalType": logical, "adjust-to-utc": is_utc})
         }
-        IcebergType::Uuid => json!({"type": "fixed", "name": name, "size": 16, "logicalType": "uuid"}),
+        IcebergType::Uuid => {
+            json!({"type": "fixed", "name": name, "size": 16, "logicalType": "uuid"})
+        }
         IcebergType::Fixed(size) => json!({"type": "fixed", "name": name, "size": size}),
         IcebergType::Binary => "bytes".into(),
         IcebergType::Unknown => "int".into(),
@@ -73,11 +79,9 @@ fn partition_type(id: i32, of: &IcebergType) -> Value {
 }
 
 pub(super) fn manifest_entry(version: u8, spec: &PartitionSpec, types: &[IcebergType]) -> Value {
-    let partition = spec
-        .fields
-        .iter()
-        .zip(types)
-        .map(|(field, of)| optional(field.field_id, &avro_name(&field.name), partition_type(field.field_id, of)));
+    let partition = spec.fields.iter().zip(types).map(|(field, of)| {
+        optional(field.field_id, &avro_name(&field.name), partition_type(field.field_id, of))
+    });
     let mut file = vec![
         required(134, "content", "int"),
         required(100, "file_path", "string"),
@@ -91,7 +95,10 @@ pub(super) fn manifest_entry(version: u8, spec: &PartitionSpec, types: &[Iceberg
     file.extend((version > 2).then(|| optional(142, "first_row_id", "long")));
     file.push(optional(143, "referenced_data_file", "string"));
     if version > 2 {
-        file.extend([optional(144, "content_offset", "long"), optional(145, "content_size_in_bytes", "long")]);
+        file.extend([
+            optional(144, "content_offset", "long"),
+            optional(145, "content_size_in_bytes", "long"),
+        ]);
     }
     let entry = vec![
         required(0, "status", "int"),

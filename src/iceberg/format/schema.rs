@@ -95,10 +95,19 @@ fn primitive(name: &str) -> Option<IcebergType> {
     if let Some(arguments) = name.strip_prefix("decimal(") {
         let (precision, scale) = arguments.strip_suffix(')')?.split_once(',')?;
         let precision = precision.trim().parse().ok().filter(|digits| (1..=38).contains(digits))?;
-        return Some(IcebergType::Decimal(precision, scale.trim().parse().ok().filter(|scale| (0..=precision as i8).contains(scale))?));
+        return Some(IcebergType::Decimal(
+            precision,
+            scale.trim().parse().ok().filter(|scale| (0..=precision as i8).contains(scale))?,
+        ));
     }
     if let Some(length) = name.strip_prefix("fixed[") {
-        return length.strip_suffix(']')?.trim().parse().ok().filter(|bytes| (1..=MAX_FIXED_BYTES).contains(bytes)).map(IcebergType::Fixed);
+        return length
+            .strip_suffix(']')?
+            .trim()
+            .parse()
+            .ok()
+            .filter(|bytes| (1..=MAX_FIXED_BYTES).contains(bytes))
+            .map(IcebergType::Fixed);
     }
     PRIMITIVES.iter().find(|(_, known, _)| *known == name).map(|(of, ..)| of.clone())
 }
@@ -108,14 +117,22 @@ impl TryFrom<Value> for IcebergType {
 
     fn try_from(json: Value) -> serde_json::Result<Self> {
         let part = |name: &str| -> serde_json::Result<NestedField> {
-            let field = NestedField::optional(i32::deserialize(&json[format!("{name}-id")])?, name, json[name].clone().try_into()?);
-            Ok(NestedField { required: name == "key" || json[format!("{name}-required")] == true, ..field })
+            let field = NestedField::optional(
+                i32::deserialize(&json[format!("{name}-id")])?,
+                name,
+                json[name].clone().try_into()?,
+            );
+            Ok(NestedField {
+                required: name == "key" || json[format!("{name}-required")] == true,
+                ..field
+            })
         };
         Ok(match json["type"].as_str() {
             Some("struct") => Self::Struct(Vec::deserialize(&json["fields"])?),
             Some("list") => Self::List(Box::new([part("element")?])),
             Some("map") => Self::Map(Box::new([part("key")?, part("value")?])),
-            _ => String::deserialize(&json).map(|name| primitive(&name.to_lowercase()).unwrap_or(Self::Unsupported(name)))?,
+            _ => String::deserialize(&json)
+                .map(|name| primitive(&name.to_lowercase()).unwrap_or(Self::Unsupported(name)))?,
         })
     }
 }
@@ -124,7 +141,9 @@ impl From<IcebergType> for Value {
     fn from(of: IcebergType) -> Value {
         match (&of, of.children()) {
             (IcebergType::Struct(_), fields) => json!({"type": "struct", "fields": fields}),
-            (_, [item]) => json!({"type": "list", "element-id": item.id, "element": item.of, "element-required": item.required}),
+            (_, [item]) => {
+                json!({"type": "list", "element-id": item.id, "element": item.of, "element-required": item.required})
+            }
             (_, [key, value]) => {
                 json!({"type": "map", "key-id": key.id, "key": key.of, "value-id": value.id, "value": value.of, "value-required": value.required})
             }
@@ -142,7 +161,9 @@ impl std::fmt::Display for IcebergType {
             Self::Struct(_) => f.write_str("struct"),
             Self::List(_) => f.write_str("list"),
             Self::Map(_) => f.write_str("map"),
-            _ => f.write_str(PRIMITIVES.iter().find(|(of, ..)| of == self).map_or("", |(_, name, _)| name)),
+            _ => f.write_str(
+                PRIMITIVES.iter().find(|(of, ..)| of == self).map_or("", |(_, name, _)| name),
+            ),
         }
     }
 }
@@ -170,23 +191,31 @@ impl IcebergType {
     /// Whether the specification lets a column change from this type to the other.
     pub(crate) fn widens_to(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Decimal(precision, scale), Self::Decimal(wider, same)) => precision < wider && scale == same,
+            (Self::Decimal(precision, scale), Self::Decimal(wider, same)) => {
+                precision < wider && scale == same
+            }
             pair => matches!(pair, (Self::Int, Self::Long) | (Self::Float, Self::Double)),
         }
     }
 
     /// The SQL type that it is read as; `None` if it cannot be read.
     pub fn sql_name(&self) -> Option<String> {
-        let parts: Vec<String> = self.children().iter().map(|field| field.of.sql_name()).collect::<Option<_>>()?;
+        let parts: Vec<String> =
+            self.children().iter().map(|field| field.of.sql_name()).collect::<Option<_>>()?;
         Some(match self {
             Self::Decimal(precision, scale) => format!("numeric({precision},{scale})"),
             Self::Fixed(_) => "bytea".into(),
             Self::Struct(fields) if !fields.is_empty() => {
-                let fields = fields.iter().zip(parts).map(|(field, of)| format!("{} {of}", eddyline_formats::quoted(&field.name)));
+                let fields = fields
+                    .iter()
+                    .zip(parts)
+                    .map(|(field, of)| format!("{} {of}", eddyline_formats::quoted(&field.name)));
                 format!("STRUCT<{} >", Vec::from_iter(fields).join(", "))
             }
             Self::List(item) if !matches!(item[0].of, Self::List(_)) => format!("{}[]", parts[0]),
-            Self::Map(pair) if matches!(pair[0].of, Self::String | Self::Int | Self::Long) => format!("MAP({})", parts.join(", ")),
+            Self::Map(pair) if matches!(pair[0].of, Self::String | Self::Int | Self::Long) => {
+                format!("MAP({})", parts.join(", "))
+            }
             Self::Struct(_) | Self::List(_) | Self::Map(_) => "jsonb".into(),
             _ => PRIMITIVES.iter().find(|(of, ..)| of == self)?.2.into(),
         })
@@ -202,23 +231,38 @@ impl IcebergType {
             Self::Decimal(precision, scale) => DataType::Decimal128(*precision, *scale),
             Self::Date => DataType::Date32,
             Self::Time => DataType::Time64(TimeUnit::Microsecond),
-            Self::Timestamp(unit, is_utc) => DataType::Timestamp(*unit, is_utc.then(|| "UTC".into())),
+            Self::Timestamp(unit, is_utc) => {
+                DataType::Timestamp(*unit, is_utc.then(|| "UTC".into()))
+            }
             Self::String => DataType::Utf8,
             Self::Uuid => DataType::FixedSizeBinary(16),
             Self::Fixed(bytes) => DataType::FixedSizeBinary(*bytes),
             Self::Binary => DataType::Binary,
             Self::Unknown => DataType::Null,
-            Self::Unsupported(name) => return Err(Error::unsupported(format!("the Iceberg type {name} is not supported"))),
+            Self::Unsupported(name) => {
+                return Err(Error::unsupported(format!("the Iceberg type {name} is not supported")));
+            }
             Self::Struct(fields) => DataType::Struct(arrow_fields(fields)?),
             Self::List(item) => DataType::List(item[0].to_arrow()?),
-            Self::Map(pair) => DataType::Map(Arc::new(Field::new_struct("key_value", arrow_fields(&pair[..])?, false)), false),
+            Self::Map(pair) => DataType::Map(
+                Arc::new(Field::new_struct("key_value", arrow_fields(&pair[..])?, false)),
+                false,
+            ),
         })
     }
 }
 
 impl NestedField {
     pub(crate) fn optional(id: i32, name: &str, of: IcebergType) -> Self {
-        NestedField { id, name: name.to_owned(), required: false, of, doc: None, initial_default: None, write_default: None }
+        NestedField {
+            id,
+            name: name.to_owned(),
+            required: false,
+            of,
+            doc: None,
+            initial_default: None,
+            write_default: None,
+        }
     }
 
     /// The field with NULL allowed everywhere but in map keys, as readers take it.
@@ -233,8 +277,10 @@ impl NestedField {
 
     pub(crate) fn to_arrow(&self) -> Result<FieldRef> {
         let of = self.of.to_arrow().map_err(|error| self.blame(error))?;
-        let uuid = (self.of == IcebergType::Uuid).then(|| (EXTENSION.to_owned(), "arrow.uuid".to_owned()));
-        let metadata = uuid.into_iter().chain([(PARQUET_FIELD_ID_META_KEY.to_owned(), self.id.to_string())]);
+        let uuid =
+            (self.of == IcebergType::Uuid).then(|| (EXTENSION.to_owned(), "arrow.uuid".to_owned()));
+        let metadata =
+            uuid.into_iter().chain([(PARQUET_FIELD_ID_META_KEY.to_owned(), self.id.to_string())]);
         Ok(Arc::new(Field::new(&self.name, of, !self.required).with_metadata(metadata.collect())))
     }
 
@@ -249,21 +295,27 @@ pub(crate) fn arrow_fields(fields: &[NestedField]) -> Result<Fields> {
 
 /// Finds a field at any depth.
 pub(crate) fn field_by_id(fields: &[NestedField], id: i32) -> Option<&NestedField> {
-    fields.iter().find_map(|field| if field.id == id { Some(field) } else { field_by_id(field.of.children(), id) })
+    fields.iter().find_map(|field| {
+        if field.id == id { Some(field) } else { field_by_id(field.of.children(), id) }
+    })
 }
 
 /// The column that contains a field, with nothing else in the structs around it.
 pub(crate) fn path_to(fields: &[NestedField], id: i32) -> Option<NestedField> {
     fields.iter().find_map(|field| match &field.of {
         _ if field.id == id => Some(field.clone()),
-        IcebergType::Struct(parts) => Some(NestedField { of: IcebergType::Struct(vec![path_to(parts, id)?]), ..field.clone() }),
+        IcebergType::Struct(parts) => Some(NestedField {
+            of: IcebergType::Struct(vec![path_to(parts, id)?]),
+            ..field.clone()
+        }),
         _ => None,
     })
 }
 
 /// The position of the field with a name: exactly, else in another case.
 pub(crate) fn position_by_name(fields: &[NestedField], name: &str) -> Option<usize> {
-    let folded = || fields.iter().position(|field| field.name.to_lowercase() == name.to_lowercase());
+    let folded =
+        || fields.iter().position(|field| field.name.to_lowercase() == name.to_lowercase());
     fields.iter().position(|field| field.name == name).or_else(folded)
 }
 

@@ -31,14 +31,16 @@ pub struct ChangePlanner {
 }
 
 /// The digests of the next rows of a scan; empty at its end.
-pub(crate) async fn next_keys(batches: &mut BoxStream<'static, Result<ScannedRows>>) -> Result<Vec<KeyedAddress>> {
+pub(crate) async fn next_keys(
+    batches: &mut BoxStream<'static, Result<ScannedRows>>,
+) -> Result<Vec<KeyedAddress>> {
     let mut entries = Vec::new();
     while entries.len() < INDEX_BATCH
         && let Some(ScannedRows { index, positions, rows }) = batches.try_next().await?
     {
-        entries.extend(
-            digests(rows.columns())?.into_iter().zip(positions.into_iter().map(|position| RowAddress { file: index as u32, position })),
-        );
+        entries.extend(digests(rows.columns())?.into_iter().zip(
+            positions.into_iter().map(|position| RowAddress { file: index as u32, position }),
+        ));
     }
     Ok(entries)
 }
@@ -50,7 +52,12 @@ fn differing(tasks: &[FileScanTask], others: &[FileScanTask]) -> Vec<FileScanTas
     // A file that was added twice counts twice.
     tasks
         .iter()
-        .filter(|task| by_path.get_mut(&task.file.path).and_then(Vec::pop).is_none_or(|other| !task.has_same_deletes(other)))
+        .filter(|task| {
+            by_path
+                .get_mut(&task.file.path)
+                .and_then(Vec::pop)
+                .is_none_or(|other| !task.has_same_deletes(other))
+        })
         .cloned()
         .collect()
 }
@@ -77,8 +84,14 @@ impl ChangePlanner {
     }
 
     /// The table's oldest snapshot, if it has changed exactly the files of an expired one. PyIceberg removes the link between the two.
-    pub async fn child_of<'a>(&mut self, table: &'a IcebergTable, expired: i64) -> Result<Option<&'a TableSnapshot>> {
-        let Some((_, known)) = self.remembered.as_ref().filter(|(id, _)| *id == expired) else { return Ok(None) };
+    pub async fn child_of<'a>(
+        &mut self,
+        table: &'a IcebergTable,
+        expired: i64,
+    ) -> Result<Option<&'a TableSnapshot>> {
+        let Some((_, known)) = self.remembered.as_ref().filter(|(id, _)| *id == expired) else {
+            return Ok(None);
+        };
         let oldest = table.metadata.ancestors(table.metadata.current()).last();
         self.files.load(table, oldest).await?;
         let before = self.files.tasks_of_parent(&table.metadata);
@@ -96,7 +109,10 @@ impl ChangePlanner {
     ) -> BoxFuture<'a, Result<SnapshotChanges>> {
         Box::pin(async move {
             let kept = from.and_then(|id| table.metadata.snapshot(id));
-            if to.operation() == "replace" && from.is_some() && (kept.is_none() || from == to.parent_snapshot_id) {
+            if to.operation() == "replace"
+                && from.is_some()
+                && (kept.is_none() || from == to.parent_snapshot_id)
+            {
                 return Ok(SnapshotChanges::default());
             }
             self.files.load(table, kept).await?;
@@ -109,20 +125,37 @@ impl ChangePlanner {
             let mut removed = self.deletes.live_rows(table, &differing(&before, &after)).await?;
             let mut added = self.deletes.live_rows(table, &differing(&after, &before)).await?;
             self.deletes.retain(&after);
-            let by_path: HashMap<Arc<str>, usize> = added.iter().map(|new| (new.file.path.clone(), new.index)).collect();
+            let by_path: HashMap<Arc<str>, usize> =
+                added.iter().map(|new| (new.file.path.clone(), new.index)).collect();
             for old in &mut removed {
-                let Some(new) = by_path.get(&old.file.path).map(|at| &mut added[*at]) else { continue };
+                let Some(new) = by_path.get(&old.file.path).map(|at| &mut added[*at]) else {
+                    continue;
+                };
                 (old.rows, new.rows) = (&old.rows - &new.rows, &new.rows - &old.rows);
             }
-            if removed.iter().any(|old| !by_path.contains_key(&old.file.path)) && added.iter().any(|new| new.len() > 0) {
+            if removed.iter().any(|old| !by_path.contains_key(&old.file.path))
+                && added.iter().any(|new| new.len() > 0)
+            {
                 self.cancel_copies(table, fields, &mut removed, &mut added).await?;
             }
             if !key.is_empty() && removed.iter().any(|old| old.len() > 0) {
-                self.add_survivors(table, &Vec::from_iter(key.iter().map(|at| fields[*at].clone())), &after, removed.clone(), &mut added)
-                    .await?;
+                self.add_survivors(
+                    table,
+                    &Vec::from_iter(key.iter().map(|at| fields[*at].clone())),
+                    &after,
+                    removed.clone(),
+                    &mut added,
+                )
+                .await?;
             }
-            [&mut removed, &mut added].into_iter().for_each(|selections| selections.retain(|selection| selection.len() > 0));
-            removed.iter_mut().chain(&mut added).enumerate().for_each(|(index, selection)| selection.index = index);
+            [&mut removed, &mut added]
+                .into_iter()
+                .for_each(|selections| selections.retain(|selection| selection.len() > 0));
+            removed
+                .iter_mut()
+                .chain(&mut added)
+                .enumerate()
+                .for_each(|(index, selection)| selection.index = index);
             Ok(SnapshotChanges { removed, added })
         })
     }
@@ -142,7 +175,9 @@ impl ChangePlanner {
         let mut candidates = after.to_vec();
         candidates.retain(|task| {
             let bounds = std::cell::LazyCell::new(|| task.file.metrics.bounds(&key[0]));
-            ranges.iter().any(|range| super::pruning::overlaps(&Some([range.lower.clone(), range.upper.clone()]), &bounds))
+            ranges.iter().any(|range| {
+                super::pruning::overlaps(&Some([range.lower.clone(), range.upper.clone()]), &bounds)
+            })
         });
         let mut survivors = self.deletes.live_rows(table, &candidates).await?;
         let mut others = survivors.clone();
@@ -162,13 +197,15 @@ impl ChangePlanner {
         added: &mut [FileSelection],
     ) -> Result<()> {
         let mut index = RowKeyIndex::new(self.spill_folder.clone(), self.memory_bytes);
-        let mut old = TableScanner::new(table, fields, self.memory_bytes).read(removed.to_vec(), false);
+        let mut old =
+            TableScanner::new(table, fields, self.memory_bytes).read(removed.to_vec(), false);
         while let entries = next_keys(&mut old).await?
             && !entries.is_empty()
         {
             spawn::waiting(|| index.insert(entries, &|_| true))?;
         }
-        let mut new = TableScanner::new(table, fields, self.memory_bytes).read(added.to_vec(), true);
+        let mut new =
+            TableScanner::new(table, fields, self.memory_bytes).read(added.to_vec(), true);
         while let mut entries = next_keys(&mut new).await?
             && !entries.is_empty()
         {
@@ -177,7 +214,9 @@ impl ChangePlanner {
             spawn::waiting(|| {
                 index.join(entries, &mut |copies, old| {
                     if removed[old.file as usize].rows.contains(old.position) {
-                        let (_, originals) = matches.entry(copies[0].1).or_insert((copies, BinaryHeap::with_capacity(1)));
+                        let (_, originals) = matches
+                            .entry(copies[0].1)
+                            .or_insert((copies, BinaryHeap::with_capacity(1)));
                         originals.push(old);
                         if originals.len() > copies.len() {
                             originals.pop();
@@ -185,7 +224,9 @@ impl ChangePlanner {
                     }
                 })
             })?;
-            for ((_, new), old) in matches.into_values().flat_map(|(copies, originals)| copies.iter().zip(originals)) {
+            for ((_, new), old) in
+                matches.into_values().flat_map(|(copies, originals)| copies.iter().zip(originals))
+            {
                 added[new.file as usize].rows.remove(new.position);
                 removed[old.file as usize].rows.remove(old.position);
             }

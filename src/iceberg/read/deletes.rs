@@ -16,12 +16,22 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 fn whole(files: &[Arc<ContentFile>]) -> Vec<FileSelection> {
-    files.iter().enumerate().map(|(index, file)| FileSelection::without(index, file, &RoaringBitmap::new())).collect()
+    files
+        .iter()
+        .enumerate()
+        .map(|(index, file)| FileSelection::without(index, file, &RoaringBitmap::new()))
+        .collect()
 }
 
 fn delete_files(tasks: &[FileScanTask], kind: ContentKind) -> Vec<Arc<ContentFile>> {
     let mut distinct = BTreeMap::new();
-    distinct.extend(tasks.iter().flat_map(|task| &task.deletes).filter(|file| file.kind == kind).map(|file| (file.id(), file.clone())));
+    distinct.extend(
+        tasks
+            .iter()
+            .flat_map(|task| &task.deletes)
+            .filter(|file| file.kind == kind)
+            .map(|file| (file.id(), file.clone())),
+    );
     distinct.into_values().collect()
 }
 
@@ -38,13 +48,17 @@ impl DeleteLoader {
 
     /// Forgets the files that no task needs.
     pub fn retain(&mut self, tasks: &[FileScanTask]) {
-        let needed: HashSet<_> = tasks.iter().flat_map(|task| &task.deletes).map(|file| file.id()).collect();
+        let needed: HashSet<_> =
+            tasks.iter().flat_map(|task| &task.deletes).map(|file| file.id()).collect();
         self.positions.retain(|id, _| needed.contains(id));
     }
 
     /// Notes the content of a delete file for one data file.
     pub fn insert(&mut self, file: &ContentFile, positions: RoaringBitmap) {
-        self.positions.insert(file.id(), [(file.referenced_file.clone().unwrap_or_default(), positions)].into());
+        self.positions.insert(
+            file.id(),
+            [(file.referenced_file.clone().unwrap_or_default(), positions)].into(),
+        );
     }
 
     /// What a file that was loaded deletes from a data file.
@@ -53,7 +67,11 @@ impl DeleteLoader {
     }
 
     /// A selection for each task.
-    pub async fn live_rows(&mut self, table: &IcebergTable, tasks: &[FileScanTask]) -> Result<Vec<FileSelection>> {
+    pub async fn live_rows(
+        &mut self,
+        table: &IcebergTable,
+        tasks: &[FileScanTask],
+    ) -> Result<Vec<FileSelection>> {
         self.load_positions(table, tasks).await?;
         let mut selections = Vec::new();
         for (index, task) in tasks.iter().enumerate() {
@@ -66,7 +84,8 @@ impl DeleteLoader {
         }
         let files = delete_files(tasks, ContentKind::EqualityDeletes);
         for ids in BTreeSet::from_iter(files.iter().map(|file| file.equality_ids.clone())) {
-            let files = Vec::from_iter(files.iter().filter(|file| file.equality_ids == ids).cloned());
+            let files =
+                Vec::from_iter(files.iter().filter(|file| file.equality_ids == ids).cloned());
             self.apply_equality_deletes(table, &files, tasks, &mut selections).await?;
         }
         Ok(selections)
@@ -77,14 +96,31 @@ impl DeleteLoader {
         files.retain(|file| !self.positions.contains_key(&file.id()));
         let vectors = Vec::from_iter(files.extract_if(.., |file| file.vector.is_some()));
         let requests = Vec::from_iter(vectors.iter().map(|file| load_vector(table, file).boxed()));
-        concurrently(requests).await?.into_iter().zip(&vectors).for_each(|(positions, file)| self.insert(file, positions));
+        concurrently(requests)
+            .await?
+            .into_iter()
+            .zip(&vectors)
+            .for_each(|(positions, file)| self.insert(file, positions));
         let mut loaded = vec![HashMap::<Arc<str>, RoaringBitmap>::new(); files.len()];
-        let mut batches = TableScanner::new(table, &position_delete_fields(), self.memory_bytes).read(whole(&files), false);
+        let mut batches = TableScanner::new(table, &position_delete_fields(), self.memory_bytes)
+            .read(whole(&files), false);
         while let Some(batch) = batches.try_next().await? {
-            let pairs = batch.rows.column(0).as_string::<i32>().iter().zip(batch.rows.column(1).as_primitive::<Int64Type>());
-            let pairs: Option<Vec<_>> = pairs.map(|(path, position)| path.zip(u32::try_from(position?).ok())).collect();
-            for run in pairs.ok_or_else(|| malformed("a position delete lacks its file or position"))?.chunk_by(|a, b| a.0 == b.0) {
-                loaded[batch.index].entry(run[0].0.into()).or_default().extend(run.iter().map(|(_, position)| position));
+            let pairs = batch
+                .rows
+                .column(0)
+                .as_string::<i32>()
+                .iter()
+                .zip(batch.rows.column(1).as_primitive::<Int64Type>());
+            let pairs: Option<Vec<_>> =
+                pairs.map(|(path, position)| path.zip(u32::try_from(position?).ok())).collect();
+            for run in pairs
+                .ok_or_else(|| malformed("a position delete lacks its file or position"))?
+                .chunk_by(|a, b| a.0 == b.0)
+            {
+                loaded[batch.index]
+                    .entry(run[0].0.into())
+                    .or_default()
+                    .extend(run.iter().map(|(_, position)| position));
             }
         }
         self.positions.extend(files.iter().map(|file| file.id()).zip(loaded));
@@ -99,29 +135,46 @@ impl DeleteLoader {
         tasks: &[FileScanTask],
         live: &mut [FileSelection],
     ) -> Result<()> {
-        let fields: Option<Vec<NestedField>> =
-            files[0].equality_ids.iter().map(|id| table.metadata.schemas.iter().find_map(|schema| path_to(&schema.fields, *id))).collect();
-        let fields = fields.filter(|fields| !fields.is_empty()).ok_or_else(|| malformed("an equality delete names no known column"))?;
+        let fields: Option<Vec<NestedField>> = files[0]
+            .equality_ids
+            .iter()
+            .map(|id| table.metadata.schemas.iter().find_map(|schema| path_to(&schema.fields, *id)))
+            .collect();
+        let fields = fields
+            .filter(|fields| !fields.is_empty())
+            .ok_or_else(|| malformed("an equality delete names no known column"))?;
         let numbers: HashMap<_, _> = files.iter().map(|file| file.id()).zip(0usize..).collect();
-        let applicable = Vec::from_iter(
-            tasks.iter().map(|task| BTreeSet::from_iter(task.deletes.iter().filter_map(|file| numbers.get(&file.id()).copied()))),
-        );
-        let mut deletes = TableScanner::new(table, &fields, self.memory_bytes).read(whole(files), false);
+        let applicable = Vec::from_iter(tasks.iter().map(|task| {
+            BTreeSet::from_iter(
+                task.deletes.iter().filter_map(|file| numbers.get(&file.id()).copied()),
+            )
+        }));
+        let mut deletes =
+            TableScanner::new(table, &fields, self.memory_bytes).read(whole(files), false);
         let mut has_more = true;
         while has_more {
             let mut keys: Vec<(KeyDigest, usize)> = Vec::new();
             while has_more && keys.len() * size_of::<(KeyDigest, usize)>() <= self.memory_bytes {
                 match deletes.try_next().await? {
-                    Some(batch) => keys.extend(digests(batch.rows.columns())?.into_iter().map(|key| (key, batch.index))),
+                    Some(batch) => keys.extend(
+                        digests(batch.rows.columns())?.into_iter().map(|key| (key, batch.index)),
+                    ),
                     None => has_more = false,
                 }
             }
             keys.sort_unstable();
-            let affected = Vec::from_iter(live.iter().filter(|selection| !applicable[selection.index].is_empty()).cloned());
-            let mut batches = TableScanner::new(table, &fields, self.memory_bytes).read(affected, false);
+            let affected = Vec::from_iter(
+                live.iter().filter(|selection| !applicable[selection.index].is_empty()).cloned(),
+            );
+            let mut batches =
+                TableScanner::new(table, &fields, self.memory_bytes).read(affected, false);
             while let Some(batch) = batches.try_next().await? {
-                for (key, position) in digests(batch.rows.columns())?.into_iter().zip(batch.positions) {
-                    let mut same = keys[keys.partition_point(|(other, _)| *other < key)..].iter().take_while(|(other, _)| *other == key);
+                for (key, position) in
+                    digests(batch.rows.columns())?.into_iter().zip(batch.positions)
+                {
+                    let mut same = keys[keys.partition_point(|(other, _)| *other < key)..]
+                        .iter()
+                        .take_while(|(other, _)| *other == key);
                     if same.any(|(_, file)| applicable[batch.index].contains(file)) {
                         live[batch.index].rows.remove(position);
                     }
@@ -133,7 +186,14 @@ impl DeleteLoader {
 }
 
 async fn load_vector(table: &IcebergTable, file: &ContentFile) -> Result<RoaringBitmap> {
-    let is_valid = |(offset, length): &(i64, i64)| *offset >= 0 && *length as u64 <= MAX_METADATA_BYTES && file.referenced_file.is_some();
-    let (offset, length) = file.vector.filter(is_valid).ok_or_else(|| malformed("the entry of a deletion vector is invalid"))?;
-    read_vector(&table.io.get_range(&file.path, offset as u64..offset as u64 + length as u64).await?)
+    let is_valid = |(offset, length): &(i64, i64)| {
+        *offset >= 0 && *length as u64 <= MAX_METADATA_BYTES && file.referenced_file.is_some()
+    };
+    let (offset, length) = file
+        .vector
+        .filter(is_valid)
+        .ok_or_else(|| malformed("the entry of a deletion vector is invalid"))?;
+    read_vector(
+        &table.io.get_range(&file.path, offset as u64..offset as u64 + length as u64).await?,
+    )
 }

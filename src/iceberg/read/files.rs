@@ -23,25 +23,41 @@ impl FileScanTask {
 }
 
 /// The manifests of a snapshot, without their entries.
-pub(crate) async fn manifest_list(table: &IcebergTable, snapshot: &TableSnapshot) -> Result<Vec<ManifestFile>> {
+pub(crate) async fn manifest_list(
+    table: &IcebergTable,
+    snapshot: &TableSnapshot,
+) -> Result<Vec<ManifestFile>> {
     if snapshot.key_id.is_some() {
         return Err(Error::unsupported("encrypted Iceberg tables are not supported"));
     }
     let Some(path) = &snapshot.manifest_list else {
-        let paths = snapshot.manifests.as_ref().ok_or_else(|| malformed("a snapshot has no manifest list"))?;
-        return Ok(paths.iter().map(|path| ManifestFile { path: path.clone(), ..ManifestFile::default() }).collect());
+        let paths = snapshot
+            .manifests
+            .as_ref()
+            .ok_or_else(|| malformed("a snapshot has no manifest list"))?;
+        return Ok(paths
+            .iter()
+            .map(|path| ManifestFile { path: path.clone(), ..ManifestFile::default() })
+            .collect());
     };
-    let manifests =
-        read_list(&table.io.get(path).await?, &table.metadata).map_err(|error| error.context(format_args!("manifest list \"{path}\"")))?;
-    if manifests.is_empty() && snapshot.summary["total-data-files"].as_str().is_some_and(|count| count != "0") {
+    let manifests = read_list(&table.io.get(path).await?, &table.metadata)
+        .map_err(|error| error.context(format_args!("manifest list \"{path}\"")))?;
+    if manifests.is_empty()
+        && snapshot.summary["total-data-files"].as_str().is_some_and(|count| count != "0")
+    {
         return Err(malformed(format_args!("manifest list \"{path}\" is truncated")));
     }
     Ok(manifests)
 }
 
-pub(crate) async fn with_entries(table: &IcebergTable, mut manifest: ManifestFile) -> Result<ManifestFile> {
+pub(crate) async fn with_entries(
+    table: &IcebergTable,
+    mut manifest: ManifestFile,
+) -> Result<ManifestFile> {
     let bytes = table.io.get(&manifest.path).await?;
-    manifest.read_entries(&bytes, &table.metadata).map_err(|error| error.context(format_args!("manifest \"{}\"", manifest.path)))?;
+    manifest
+        .read_entries(&bytes, &table.metadata)
+        .map_err(|error| error.context(format_args!("manifest \"{}\"", manifest.path)))?;
     Ok(manifest)
 }
 
@@ -53,7 +69,11 @@ pub(crate) struct SnapshotFiles {
 
 impl SnapshotFiles {
     /// Moves to another snapshot, and reads only the manifests that are new.
-    pub async fn load(&mut self, table: &IcebergTable, snapshot: Option<&TableSnapshot>) -> Result<()> {
+    pub async fn load(
+        &mut self,
+        table: &IcebergTable,
+        snapshot: Option<&TableSnapshot>,
+    ) -> Result<()> {
         self.load_matching(table, snapshot, &FilePredicate::default()).await
     }
 
@@ -70,16 +90,28 @@ impl SnapshotFiles {
         if self.snapshot_id == Some(snapshot.snapshot_id) {
             return Ok(());
         }
-        let known: HashMap<_, _> = self.manifests.iter().map(|manifest| (manifest.path.as_str(), manifest)).collect();
+        let known: HashMap<_, _> =
+            self.manifests.iter().map(|manifest| (manifest.path.as_str(), manifest)).collect();
         let mut requests = Vec::new();
         for listed in manifest_list(table, snapshot).await? {
-            match known.get(listed.path.as_str()).filter(|known| known.first_row_id == listed.first_row_id) {
-                _ if !predicate.may_match_partitions(table.metadata.spec(listed.spec_id)?, &listed.partitions) => {}
-                Some(known) => requests.push(std::future::ready(Ok(ManifestFile::clone(known))).boxed()),
+            match known
+                .get(listed.path.as_str())
+                .filter(|known| known.first_row_id == listed.first_row_id)
+            {
+                _ if !predicate.may_match_partitions(
+                    table.metadata.spec(listed.spec_id)?,
+                    &listed.partitions,
+                ) => {}
+                Some(known) => {
+                    requests.push(std::future::ready(Ok(ManifestFile::clone(known))).boxed())
+                }
                 None => requests.push(with_entries(table, listed).boxed()),
             }
         }
-        *self = SnapshotFiles { snapshot_id: Some(snapshot.snapshot_id), manifests: concurrently(requests).await? };
+        *self = SnapshotFiles {
+            snapshot_id: Some(snapshot.snapshot_id),
+            manifests: concurrently(requests).await?,
+        };
         Ok(())
     }
 
@@ -94,33 +126,55 @@ impl SnapshotFiles {
     /// The tasks of the snapshot before, from what this one records as added and deleted.
     pub fn tasks_of_parent(&self, table: &TableMetadata) -> Vec<FileScanTask> {
         let entries = self.manifests.iter().flat_map(|manifest| manifest.entries.iter());
-        plan(entries.filter(|file| file.is_live() != (Some(file.snapshot_id) == self.snapshot_id)).collect(), table)
+        plan(
+            entries
+                .filter(|file| file.is_live() != (Some(file.snapshot_id) == self.snapshot_id))
+                .collect(),
+            table,
+        )
     }
 }
 
 /// The specification's scan planning. The oldest file is first.
 fn plan(mut files: Vec<&Arc<ContentFile>>, table: &TableMetadata) -> Vec<FileScanTask> {
     files.sort_by_key(|file| (file.sequence_number, file.id()));
-    let (data, deletes): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| file.kind == ContentKind::Data);
-    let is_unpartitioned =
-        |id| table.spec(id).is_ok_and(|spec| spec.fields.iter().all(|field| field.transform() == PartitionTransform::Void));
+    let (data, deletes): (Vec<_>, Vec<_>) =
+        files.into_iter().partition(|file| file.kind == ContentKind::Data);
+    let is_unpartitioned = |id| {
+        table.spec(id).is_ok_and(|spec| {
+            spec.fields.iter().all(|field| field.transform() == PartitionTransform::Void)
+        })
+    };
     let mut by_path: HashMap<_, Vec<_>> = HashMap::new();
     let mut by_partition: HashMap<_, Vec<_>> = HashMap::new();
     let mut global = Vec::new();
     for file in deletes {
         match (file.kind, &file.referenced_file) {
-            (ContentKind::PositionDeletes, Some(path)) => by_path.entry(path).or_default().push(file),
-            (ContentKind::EqualityDeletes, _) if is_unpartitioned(file.spec_id) => global.push(file),
+            (ContentKind::PositionDeletes, Some(path)) => {
+                by_path.entry(path).or_default().push(file)
+            }
+            (ContentKind::EqualityDeletes, _) if is_unpartitioned(file.spec_id) => {
+                global.push(file)
+            }
             _ => by_partition.entry((file.spec_id, &file.partition)).or_default().push(file),
         }
     }
     let tasks = data.into_iter().map(|file| {
-        let candidates =
-            [by_path.get(&file.path), by_partition.get(&(file.spec_id, &file.partition)), Some(&global)].into_iter().flatten().flatten();
+        let candidates = [
+            by_path.get(&file.path),
+            by_partition.get(&(file.spec_id, &file.partition)),
+            Some(&global),
+        ]
+        .into_iter()
+        .flatten()
+        .flatten();
         let has_vector = candidates.clone().any(|deletes| deletes.vector.is_some());
         let applicable = candidates.filter(|deletes| match deletes.kind {
             ContentKind::EqualityDeletes => deletes.sequence_number > file.sequence_number,
-            _ => deletes.sequence_number >= file.sequence_number && deletes.vector.is_some() == has_vector,
+            _ => {
+                deletes.sequence_number >= file.sequence_number
+                    && deletes.vector.is_some() == has_vector
+            }
         });
         FileScanTask { file: file.clone(), deletes: applicable.copied().cloned().collect() }
     });

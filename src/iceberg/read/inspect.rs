@@ -45,13 +45,20 @@ impl MetadataTable {
         columns.map(|(name, of)| ColumnDef::new(name, of)).into()
     }
 
-    pub fn rows<'a>(self, table: &'a IcebergTable, snapshot: Option<&'a TableSnapshot>) -> BoxFuture<'a, Result<RecordBatch>> {
+    pub fn rows<'a>(
+        self,
+        table: &'a IcebergTable,
+        snapshot: Option<&'a TableSnapshot>,
+    ) -> BoxFuture<'a, Result<RecordBatch>> {
         Box::pin(async move {
             let mut files = SnapshotFiles::default();
             files.load(table, snapshot.filter(|_| matches!(self, Self::Files))).await?;
             let mut rows = RowBatchBuilder::new(&self.columns(), &ColumnDefaults::new());
             let mut push = |values: [Datum<'_>; 7]| {
-                rows.append(|row| values.iter().enumerate().try_for_each(|(at, value)| row.set(at, value))).map_err(|(error, _)| error)
+                rows.append(|row| {
+                    values.iter().enumerate().try_for_each(|(at, value)| row.set(at, value))
+                })
+                .map_err(|(error, _)| error)
             };
             match self {
                 Self::Snapshots => table.metadata.snapshots.iter().try_for_each(|snapshot| {

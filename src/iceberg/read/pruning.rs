@@ -33,10 +33,14 @@ fn limit(bound: &Bound<ArrayRef>, of: &IcebergType, inward: i128) -> Option<Sing
         (DataType::Timestamp(unit, _), DataType::Timestamp(stored, _)) => unit == stored,
         (DataType::Decimal128(_, scale), DataType::Decimal128(_, stored)) => scale == stored,
         // Writers disagree on the order of UUIDs.
-        (given, stored) => given == stored && *of != IcebergType::Uuid || given.is_integer() && stored.is_integer(),
+        (given, stored) => {
+            given == stored && *of != IcebergType::Uuid || given.is_integer() && stored.is_integer()
+        }
     };
     match SingleValue::of_array(is_comparable.then_some(value)?).ok()?.pop()?? {
-        SingleValue::Integer(value) if matches!(bound, Bound::Excluded(_)) => Some(SingleValue::Integer(value.saturating_add(inward))),
+        SingleValue::Integer(value) if matches!(bound, Bound::Excluded(_)) => {
+            Some(SingleValue::Integer(value.saturating_add(inward)))
+        }
         value => value.compare(&value).map(|_| value),
     }
 }
@@ -50,21 +54,33 @@ pub(super) fn overlaps(wanted: &WantedValues, bounds: &StoredBounds) -> bool {
 }
 
 /// The limits of the partition values of rows within these limits.
-fn transformed(limits: &[Option<SingleValue>; 2], transform: PartitionTransform, of: &IcebergType) -> [Option<SingleValue>; 2] {
+fn transformed(
+    limits: &[Option<SingleValue>; 2],
+    transform: PartitionTransform,
+    of: &IcebergType,
+) -> [Option<SingleValue>; 2] {
     use PartitionTransform::*;
     let [low, high] = limits.clone().map(|limit| match limit? {
-        SingleValue::Integer(value) if !matches!(of, IcebergType::Decimal(..)) && i64::try_from(value).is_err() => None,
+        SingleValue::Integer(value)
+            if !matches!(of, IcebergType::Decimal(..)) && i64::try_from(value).is_err() =>
+        {
+            None
+        }
         value => transform.apply(value, of),
     });
     match (transform, high) {
         // Truncated integers may have wrapped around.
         (Bucket(_) | Truncate(_), _)
-            if limits[0] != limits[1] && (matches!(transform, Bucket(_)) || matches!(of, IcebergType::Int | IcebergType::Long)) =>
+            if limits[0] != limits[1]
+                && (matches!(transform, Bucket(_))
+                    || matches!(of, IcebergType::Int | IcebergType::Long)) =>
         {
             [None, None]
         }
         // Early writers rounded times before 1970 up.
-        (Year | Month | Day | Hour, Some(SingleValue::Integer(high @ ..0))) => [low, Some(SingleValue::Integer(high + 1))],
+        (Year | Month | Day | Hour, Some(SingleValue::Integer(high @ ..0))) => {
+            [low, Some(SingleValue::Integer(high + 1))]
+        }
         (_, high) => [low, high],
     }
 }
@@ -72,17 +88,22 @@ fn transformed(limits: &[Option<SingleValue>; 2], transform: PartitionTransform,
 impl FilePredicate {
     /// `field` gives the field that a column reads unchanged.
     pub fn new(filter: &PruningFilter, field: &dyn Fn(usize) -> Option<NestedField>) -> Self {
-        let parts = |parts: &[PruningFilter]| parts.iter().map(|part| Self::new(part, field)).collect();
-        let primitive = |column: &usize| field(*column).filter(|field| field.of.children().is_empty());
+        let parts =
+            |parts: &[PruningFilter]| parts.iter().map(|part| Self::new(part, field)).collect();
+        let primitive =
+            |column: &usize| field(*column).filter(|field| field.of.children().is_empty());
         match filter {
             PruningFilter::All(all) => Self::All(parts(all)),
             PruningFilter::Any(any) => Self::Any(parts(any)),
-            PruningFilter::IsNull(column) => primitive(column).map(|field| Self::Column(field, None)).unwrap_or_default(),
+            PruningFilter::IsNull(column) => {
+                primitive(column).map(|field| Self::Column(field, None)).unwrap_or_default()
+            }
             PruningFilter::Range(column, low, high) => {
                 let Some(field) = primitive(column) else { return Self::default() };
                 let high = limit(high, &field.of, -1);
                 // NaN is above all numbers, and in no bound.
-                let low = limit(low, &field.of, 1).filter(|low| high.is_some() || !matches!(low, SingleValue::Float(_)));
+                let low = limit(low, &field.of, 1)
+                    .filter(|low| high.is_some() || !matches!(low, SingleValue::Float(_)));
                 Self::Column(field, Some([low, high]))
             }
         }
@@ -102,15 +123,22 @@ impl FilePredicate {
 
     pub fn may_match_partitions(&self, spec: &PartitionSpec, bounds: &[StoredBounds]) -> bool {
         self.holds(&|field, wanted| {
-            spec.fields.iter().zip(bounds).filter(|(part, _)| part.source_id == field.id).all(|(part, bounds)| match part.transform() {
-                PartitionTransform::Void | PartitionTransform::Unknown => true,
-                transform => overlaps(&wanted.as_ref().map(|limits| transformed(limits, transform, &field.of)), bounds),
-            })
+            spec.fields.iter().zip(bounds).filter(|(part, _)| part.source_id == field.id).all(
+                |(part, bounds)| match part.transform() {
+                    PartitionTransform::Void | PartitionTransform::Unknown => true,
+                    transform => overlaps(
+                        &wanted.as_ref().map(|limits| transformed(limits, transform, &field.of)),
+                        bounds,
+                    ),
+                },
+            )
         })
     }
 
     pub fn may_match_file(&self, spec: &PartitionSpec, file: &ContentFile) -> bool {
-        self.may_match_partitions(spec, &Vec::from_iter(file.partition.iter().map(StoredBounds::of_value)))
-            && self.may_match(&|field| file.metrics.bounds(field))
+        self.may_match_partitions(
+            spec,
+            &Vec::from_iter(file.partition.iter().map(StoredBounds::of_value)),
+        ) && self.may_match(&|field| file.metrics.bounds(field))
     }
 }

@@ -71,7 +71,11 @@ pub struct TableScanner {
 
 impl TableScanner {
     pub fn new(table: &IcebergTable, fields: &[NestedField], memory_bytes: usize) -> Self {
-        let name_mapping = table.metadata.properties.get("schema.name-mapping.default").and_then(|text| serde_json::from_str(text).ok());
+        let name_mapping = table
+            .metadata
+            .properties
+            .get("schema.name-mapping.default")
+            .and_then(|text| serde_json::from_str(text).ok());
         let fields = fields.iter().map(NestedField::relaxed).collect();
         let reader = DataFileReader {
             table: table.clone(),
@@ -89,28 +93,49 @@ impl TableScanner {
     }
 
     /// Skips what cannot match. `field` gives the field that a column of the filter reads unchanged.
-    pub fn with_filter(mut self, filter: &PruningFilter, field: &dyn Fn(usize) -> Option<NestedField>) -> Self {
+    pub fn with_filter(
+        mut self,
+        filter: &PruningFilter,
+        field: &dyn Fn(usize) -> Option<NestedField>,
+    ) -> Self {
         self.reader.predicate = FilePredicate::new(filter, field);
         self
     }
 
     /// The live rows of a snapshot.
-    pub fn plan<'a>(&'a self, snapshot: Option<&'a TableSnapshot>) -> BoxFuture<'a, Result<Vec<FileSelection>>> {
+    pub fn plan<'a>(
+        &'a self,
+        snapshot: Option<&'a TableSnapshot>,
+    ) -> BoxFuture<'a, Result<Vec<FileSelection>>> {
         Box::pin(async move {
             let DataFileReader { table, predicate, .. } = &self.reader;
             let mut files = SnapshotFiles::default();
             files.load_matching(table, snapshot, predicate).await?;
             let mut tasks = files.tasks(&table.metadata);
-            tasks.retain(|task| table.metadata.spec(task.file.spec_id).is_ok_and(|spec| predicate.may_match_file(spec, &task.file)));
+            tasks.retain(|task| {
+                table
+                    .metadata
+                    .spec(task.file.spec_id)
+                    .is_ok_and(|spec| predicate.may_match_file(spec, &task.file))
+            });
             DeleteLoader::new(self.memory_bytes).live_rows(table, &tasks).await
         })
     }
 
     /// The rows of each file keep their order. With `is_ordered`, so do the files, and the later ones are only prefetched.
-    pub fn read(self, mut selections: Vec<FileSelection>, is_ordered: bool) -> BoxStream<'static, Result<ScannedRows>> {
+    pub fn read(
+        self,
+        mut selections: Vec<FileSelection>,
+        is_ordered: bool,
+    ) -> BoxStream<'static, Result<ScannedRows>> {
         selections.retain(|selection| selection.len() > 0);
-        let largest = selections.iter().map(|selection| selection.file.size_bytes.min(ROW_GROUP_BYTES)).max().unwrap_or(0) as usize;
-        let concurrency = (self.memory_bytes / (largest + DECODED_BYTES)).clamp(1, CONCURRENT_REQUESTS);
+        let largest = selections
+            .iter()
+            .map(|selection| selection.file.size_bytes.min(ROW_GROUP_BYTES))
+            .max()
+            .unwrap_or(0) as usize;
+        let concurrency =
+            (self.memory_bytes / (largest + DECODED_BYTES)).clamp(1, CONCURRENT_REQUESTS);
         let reader = Arc::new(self.reader);
         let files = stream::iter(selections).map(move |selection| start(reader.clone(), selection));
         if is_ordered {
@@ -121,18 +146,25 @@ impl TableScanner {
     }
 }
 
-fn start(reader: Arc<DataFileReader>, selection: FileSelection) -> BoxStream<'static, Result<ScannedRows>> {
+fn start(
+    reader: Arc<DataFileReader>,
+    selection: FileSelection,
+) -> BoxStream<'static, Result<ScannedRows>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let task = AbortOnDropHandle::new(spawn::source(async move {
         let path = selection.file.path.clone();
         // The library panics on some damaged files.
         let read = AssertUnwindSafe(reader.read(selection, &sender)).catch_unwind().await;
-        read.unwrap_or_else(|_| Err(malformed("a Parquet file is damaged"))).map_err(|error| error.context(format_args!("file \"{path}\"")))
+        read.unwrap_or_else(|_| Err(malformed("a Parquet file is damaged")))
+            .map_err(|error| error.context(format_args!("file \"{path}\"")))
     }));
     let rows = stream::try_unfold((receiver, task), |(mut receiver, task)| async move {
         match receiver.recv().await {
             Some(rows) => Ok(Some((rows, (receiver, task)))),
-            None => task.await.map_err(|_| eddyline_types::Error::cancelled("the node is stopping"))?.map(|()| None),
+            None => task
+                .await
+                .map_err(|_| eddyline_types::Error::cancelled("the node is stopping"))?
+                .map(|()| None),
         }
     });
     rows.boxed()

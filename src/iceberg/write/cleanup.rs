@@ -2,7 +2,10 @@
 
 use crate::io::{below, file_name};
 use crate::read::files::{manifest_list, with_entries};
-use crate::{CONCURRENT_REQUESTS, IcebergTable, MaintenancePolicy, TableMetadata, TableSnapshot, concurrently};
+use crate::{
+    CONCURRENT_REQUESTS, IcebergTable, MaintenancePolicy, TableMetadata, TableSnapshot,
+    concurrently,
+};
 use eddyline_env::clock;
 use eddyline_types::Result;
 use futures::FutureExt;
@@ -16,15 +19,28 @@ const DEFAULT_MAX_AGE_MS: u64 = 5 * 86_400_000;
 const EXPIRED_SHARE: usize = 5;
 
 /// The locations of all files of some snapshots, by their names: one file can have several spellings.
-async fn reachable(table: &IcebergTable, snapshots: &[TableSnapshot]) -> Result<HashMap<String, String>> {
-    let mut locations: HashSet<String> = snapshots.iter().filter_map(|snapshot| snapshot.manifest_list.clone()).collect();
+async fn reachable(
+    table: &IcebergTable,
+    snapshots: &[TableSnapshot],
+) -> Result<HashMap<String, String>> {
+    let mut locations: HashSet<String> =
+        snapshots.iter().filter_map(|snapshot| snapshot.manifest_list.clone()).collect();
     for part in snapshots.chunks(CONCURRENT_REQUESTS) {
-        let lists = Vec::from_iter(part.iter().map(|snapshot| manifest_list(table, snapshot).boxed()));
+        let lists =
+            Vec::from_iter(part.iter().map(|snapshot| manifest_list(table, snapshot).boxed()));
         let mut manifests = concurrently(lists).await?.concat();
         manifests.retain(|manifest| locations.insert(manifest.path.clone()));
         for part in manifests.chunks(CONCURRENT_REQUESTS) {
-            let reads = Vec::from_iter(part.iter().map(|manifest| with_entries(table, manifest.clone()).boxed()));
-            locations.extend(concurrently(reads).await?.iter().flat_map(|manifest| manifest.live()).map(|file| file.path.to_string()));
+            let reads = Vec::from_iter(
+                part.iter().map(|manifest| with_entries(table, manifest.clone()).boxed()),
+            );
+            locations.extend(
+                concurrently(reads)
+                    .await?
+                    .iter()
+                    .flat_map(|manifest| manifest.live())
+                    .map(|file| file.path.to_string()),
+            );
         }
     }
     Ok(locations.into_iter().map(|location| (file_name(&location).to_owned(), location)).collect())
@@ -32,23 +48,47 @@ async fn reachable(table: &IcebergTable, snapshots: &[TableSnapshot]) -> Result<
 
 /// Tags stay, and so do other branches with their history.
 fn expired(table: &TableMetadata, policy: &MaintenancePolicy) -> Vec<TableSnapshot> {
-    let setting =
-        |name: &str| table.refs.get("main").and_then(|main| main[name].as_u64()).or(table.property(&format!("history.expire.{name}")));
-    let max_age = policy.max_snapshot_age_ms.or(setting("max-snapshot-age-ms")).unwrap_or(DEFAULT_MAX_AGE_MS);
-    let min_count = policy.min_snapshots.unwrap_or(setting("min-snapshots-to-keep").unwrap_or(1) as usize).max(1);
+    let setting = |name: &str| {
+        table
+            .refs
+            .get("main")
+            .and_then(|main| main[name].as_u64())
+            .or(table.property(&format!("history.expire.{name}")))
+    };
+    let max_age =
+        policy.max_snapshot_age_ms.or(setting("max-snapshot-age-ms")).unwrap_or(DEFAULT_MAX_AGE_MS);
+    let min_count = policy
+        .min_snapshots
+        .unwrap_or(setting("min-snapshots-to-keep").unwrap_or(1) as usize)
+        .max(1);
     let cutoff = clock::unix_millis().saturating_sub(max_age);
     let main = Vec::from_iter(table.ancestors(table.current()));
     // A reader may still use the snapshot that was current at the cutoff, however old that is.
-    let count = min_count.max(main.iter().take_while(|snapshot| snapshot.timestamp_ms >= cutoff).count() + 1);
-    let mut kept: HashSet<i64> = main.iter().take(count).map(|snapshot| snapshot.snapshot_id).collect();
+    let count = min_count
+        .max(main.iter().take_while(|snapshot| snapshot.timestamp_ms >= cutoff).count() + 1);
+    let mut kept: HashSet<i64> =
+        main.iter().take(count).map(|snapshot| snapshot.snapshot_id).collect();
     for (_, named) in table.refs.iter().filter(|(name, _)| *name != "main") {
-        let history = table.ancestors(named["snapshot-id"].as_i64().and_then(|id| table.snapshot(id)));
-        kept.extend(history.take(if named["type"] == "tag" { 1 } else { usize::MAX }).map(|snapshot| snapshot.snapshot_id));
+        let history =
+            table.ancestors(named["snapshot-id"].as_i64().and_then(|id| table.snapshot(id)));
+        kept.extend(
+            history
+                .take(if named["type"] == "tag" { 1 } else { usize::MAX })
+                .map(|snapshot| snapshot.snapshot_id),
+        );
     }
-    table.snapshots.iter().filter(|snapshot| snapshot.timestamp_ms < cutoff && !kept.contains(&snapshot.snapshot_id)).cloned().collect()
+    table
+        .snapshots
+        .iter()
+        .filter(|snapshot| snapshot.timestamp_ms < cutoff && !kept.contains(&snapshot.snapshot_id))
+        .cloned()
+        .collect()
 }
 
-pub(super) async fn expire_snapshots(table: &mut IcebergTable, policy: &MaintenancePolicy) -> Result<bool> {
+pub(super) async fn expire_snapshots(
+    table: &mut IcebergTable,
+    policy: &MaintenancePolicy,
+) -> Result<bool> {
     if expired(&table.metadata, policy).len() * EXPIRED_SHARE <= table.metadata.snapshots.len() {
         return Ok(false);
     }
@@ -60,25 +100,31 @@ pub(super) async fn expire_snapshots(table: &mut IcebergTable, policy: &Maintena
         return Ok(false);
     }
     // Some catalogs take one snapshot in each update.
-    let updates =
-        Vec::from_iter(expired.iter().map(|snapshot| json!({"action": "remove-snapshots", "snapshot-ids": [snapshot.snapshot_id]})));
+    let updates = Vec::from_iter(expired.iter().map(
+        |snapshot| json!({"action": "remove-snapshots", "snapshot-ids": [snapshot.snapshot_id]}),
+    ));
     table.commit(&updates).await?;
     let live = reachable(table, &table.metadata.snapshots).await?;
     let mut dead = reachable(table, &expired).await?;
     // Files that were imported from elsewhere are not the table's to delete.
     dead.retain(|name, location| {
-        !live.contains_key(name) && (below(&table.metadata.location, location).is_some() || name.contains(&table.file_mark()))
+        !live.contains_key(name)
+            && (below(&table.metadata.location, location).is_some()
+                || name.contains(&table.file_mark()))
     });
     table.io.delete(&Vec::from_iter(dead.into_values())).await.map(|()| true)
 }
 
 /// Only of Eddyline's files for this table: others may belong to a table that shares the folder.
 pub(super) async fn remove_orphans(table: &mut IcebergTable, min_age: Duration) -> Result<bool> {
-    let (mark, cutoff) = (table.file_mark(), clock::unix_millis().saturating_sub(min_age.as_millis() as u64));
+    let (mark, cutoff) =
+        (table.file_mark(), clock::unix_millis().saturating_sub(min_age.as_millis() as u64));
     let mut old = Vec::new();
     for folder in [table.folder("data"), table.folder("metadata")] {
         let files =
-            table.io.list(&folder).await?.into_iter().filter(|file| file.name.contains(&mark) && (1..cutoff).contains(&file.modified_ms));
+            table.io.list(&folder).await?.into_iter().filter(|file| {
+                file.name.contains(&mark) && (1..cutoff).contains(&file.modified_ms)
+            });
         old.extend(files.map(|file| format!("{folder}/{}", file.name)));
     }
     table.refresh().await?;

@@ -7,7 +7,9 @@ use super::snapshot::SnapshotUpdate;
 use super::values::{self, convert_rows};
 use crate::key_index::digests;
 use crate::read::files::SnapshotFiles;
-use crate::{IcebergTable, MaintenancePolicy, NestedField, TableDeclaration, TableLineage, malformed};
+use crate::{
+    IcebergTable, MaintenancePolicy, NestedField, TableDeclaration, TableLineage, malformed,
+};
 use arrow::array::RecordBatch;
 use eddyline_env::{clock, random, spawn};
 use eddyline_formats::writer_pool::WriterPool;
@@ -109,10 +111,12 @@ impl TableCommitter {
 
     fn stored_progress(&self) -> Result<Option<SinkProgress>> {
         let Some(text) = self.table.metadata.properties.get(&self.name) else { return Ok(None) };
-        let stored: SinkProgress =
-            serde_json::from_str(text).map_err(|error| malformed(format_args!("property {}: {error}", self.name)))?;
+        let stored: SinkProgress = serde_json::from_str(text)
+            .map_err(|error| malformed(format_args!("property {}: {error}", self.name)))?;
         match self.table.metadata.lineage(stored.snapshot_id, stored.sequence_number) {
-            TableLineage::Diverged => Err(Self::diverged("rolled back or replaced, and lacks the sink's last snapshot")),
+            TableLineage::Diverged => {
+                Err(Self::diverged("rolled back or replaced, and lacks the sink's last snapshot"))
+            }
             TableLineage::Descends(_) | TableLineage::Expired => Ok(Some(stored)),
         }
     }
@@ -134,7 +138,8 @@ impl TableCommitter {
 
     fn is_overwriting(&self) -> bool {
         let TableDeclaration { overwrites, repeated_columns, first_sink, .. } = &self.declared;
-        let is_done = *repeated_columns > 0 && self.table.metadata.properties.get(OVERWRITTEN_BY) == first_sink.as_ref();
+        let is_done = *repeated_columns > 0
+            && self.table.metadata.properties.get(OVERWRITTEN_BY) == first_sink.as_ref();
         *overwrites && self.progress.is_none() && !is_done
     }
 
@@ -150,40 +155,71 @@ impl TableCommitter {
             self.table.commit(&updates).await?;
         }
         let metadata = &*self.table.metadata;
-        let targets: Vec<_> =
-            self.declared.columns.iter().map(|column| metadata.column(&column.name, None).cloned()).collect::<Result<_>>()?;
+        let targets: Vec<_> = self
+            .declared
+            .columns
+            .iter()
+            .map(|column| metadata.column(&column.name, None).cloned())
+            .collect::<Result<_>>()?;
         let mut key = Vec::from_iter(self.declared.key.iter().map(|at| targets[*at].relaxed()));
         if key.is_empty() && self.progress.is_none() && !is_overwriting {
-            key.extend(targets.iter().take(self.declared.repeated_columns).map(NestedField::relaxed));
+            key.extend(
+                targets.iter().take(self.declared.repeated_columns).map(NestedField::relaxed),
+            );
         }
         if !key.is_empty() {
             // Digests depend on the types.
             self.locator.take_if(|locator| locator.key != key);
-            let locator = self.locator.get_or_insert_with(|| RowLocator::new(key, self.spill_folder.clone(), self.pool.clone()));
+            let locator = self.locator.get_or_insert_with(|| {
+                RowLocator::new(key, self.spill_folder.clone(), self.pool.clone())
+            });
             if !is_overwriting {
                 locator.follow(&self.table, &self.files).await?;
             }
             locator.begin();
         }
-        let all = metadata.columns(None).iter().map(|field| (field.clone(), targets.iter().position(|target| target.id == field.id)));
-        let (fields, sources) =
-            all.filter(|(field, source)| source.is_some() || field.write_default.is_some() || field.initial_default.is_some()).unzip();
-        Ok(OpenTransaction { data: DataFileWriter::new(&self.table, fields, &self.pool)?, sources, started })
+        let all = metadata
+            .columns(None)
+            .iter()
+            .map(|field| (field.clone(), targets.iter().position(|target| target.id == field.id)));
+        let (fields, sources) = all
+            .filter(|(field, source)| {
+                source.is_some() || field.write_default.is_some() || field.initial_default.is_some()
+            })
+            .unzip();
+        Ok(OpenTransaction {
+            data: DataFileWriter::new(&self.table, fields, &self.pool)?,
+            sources,
+            started,
+        })
     }
 
     /// Adds changes to the open transaction. If the table cannot hold some rows, it adds none and returns those.
-    pub fn write<'a>(&'a mut self, kinds: &'a [i16], rows: &'a RecordBatch) -> BoxFuture<'a, Result<Vec<(usize, Error)>>> {
+    pub fn write<'a>(
+        &'a mut self,
+        kinds: &'a [i16],
+        rows: &'a RecordBatch,
+    ) -> BoxFuture<'a, Result<Vec<(usize, Error)>>> {
         Box::pin(async move {
             let open = match self.transaction.take() {
                 Some(open) => open,
                 None => self.begin().await?,
             };
             let OpenTransaction { data, sources, .. } = self.transaction.insert(open);
-            let mut picks = Vec::from_iter((0..kinds.len() as u32).filter(|row| kinds[*row as usize] != change::SKIPPED));
+            let mut picks = Vec::from_iter(
+                (0..kinds.len() as u32).filter(|row| kinds[*row as usize] != change::SKIPPED),
+            );
             let mut latest = Vec::new();
-            if let Some(locator) = self.locator.as_ref().filter(|_| !picks.is_empty() && !self.declared.key.is_empty()) {
+            if let Some(locator) =
+                self.locator.as_ref().filter(|_| !picks.is_empty() && !self.declared.key.is_empty())
+            {
                 let keys = |rows: &RecordBatch| {
-                    let columns = self.declared.key.iter().zip(&locator.key).map(|(at, field)| values::key_column(rows.column(*at), field));
+                    let columns = self
+                        .declared
+                        .key
+                        .iter()
+                        .zip(&locator.key)
+                        .map(|(at, field)| values::key_column(rows.column(*at), field));
                     digests(&columns.collect::<Result<Vec<_>>>()?)
                 };
                 match spawn::waiting(|| convert_rows(rows, &picks, &keys)) {
@@ -195,40 +231,71 @@ impl TableCommitter {
             let mut addresses = vec![None; if latest.is_empty() { 0 } else { kinds.len() }];
             if !picks.is_empty() {
                 let convert = |rows: &RecordBatch| {
-                    let columns = sources.iter().zip(data.fields.iter()).map(|(at, field)| match at {
-                        Some(at) if self.declared.key.contains(at) => values::key_column(rows.column(*at), field),
-                        _ => values::column(at.map(|at| rows.column(at)), field, rows.num_rows()),
-                    });
+                    let columns =
+                        sources.iter().zip(data.fields.iter()).map(|(at, field)| match at {
+                            Some(at) if self.declared.key.contains(at) => {
+                                values::key_column(rows.column(*at), field)
+                            }
+                            _ => {
+                                values::column(at.map(|at| rows.column(at)), field, rows.num_rows())
+                            }
+                        });
                     Ok(RecordBatch::try_new(data.schema.clone(), columns.collect::<Result<_>>()?)?)
                 };
                 let converted = match spawn::waiting(|| convert_rows(rows, &picks, &convert)) {
                     Ok(converted) => converted,
                     Err(rejected) => return Ok(rejected),
                 };
-                if let Some(locator) = self.locator.as_mut().filter(|_| self.declared.key.is_empty()) {
+                if let Some(locator) =
+                    self.locator.as_mut().filter(|_| self.declared.key.is_empty())
+                {
                     spawn::waiting(|| locator.delete_equal(&converted, &data.fields))?;
                 }
                 let written = data.write(&converted).await?;
-                picks.iter().zip(written).take(addresses.len()).for_each(|(row, address)| addresses[*row as usize] = Some(address));
+                picks
+                    .iter()
+                    .zip(written)
+                    .take(addresses.len())
+                    .for_each(|(row, address)| addresses[*row as usize] = Some(address));
             }
             if let Some(locator) = self.locator.as_mut().filter(|_| !latest.is_empty()) {
-                spawn::waiting(|| locator.replace(latest.into_iter().map(|(key, row)| (key, addresses[row as usize])).collect()))?;
+                spawn::waiting(|| {
+                    locator.replace(
+                        latest
+                            .into_iter()
+                            .map(|(key, row)| (key, addresses[row as usize]))
+                            .collect(),
+                    )
+                })?;
             }
             Ok(Vec::new())
         })
     }
 
     /// Publishes the open transaction as one snapshot, which has the rows of `epoch`.
-    pub fn commit(&mut self, position: i64, timeline: u64, epoch: Epoch) -> BoxFuture<'_, Result<()>> {
+    pub fn commit(
+        &mut self,
+        position: i64,
+        timeline: u64,
+        epoch: Epoch,
+    ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let is_overwriting = self.is_overwriting();
             if is_overwriting && self.transaction.is_none() {
                 self.transaction = Some(self.begin().await?);
             }
-            let Some(OpenTransaction { data, started, .. }) = self.transaction.take() else { return Ok(()) };
+            let Some(OpenTransaction { data, started, .. }) = self.transaction.take() else {
+                return Ok(());
+            };
             let mut update = SnapshotUpdate::new(data.finish().await?);
-            update.summary.extend([("eddyline.sink".into(), self.name.clone()), ("eddyline.epoch".into(), epoch.0.to_string())]);
-            self.locator.iter_mut().filter(|_| !self.declared.key.is_empty()).for_each(|locator| locator.set_written(&update.added));
+            update.summary.extend([
+                ("eddyline.sink".into(), self.name.clone()),
+                ("eddyline.epoch".into(), epoch.0.to_string()),
+            ]);
+            self.locator
+                .iter_mut()
+                .filter(|_| !self.declared.key.is_empty())
+                .for_each(|locator| locator.set_written(&update.added));
             let (mut conflicts, mut unknown) = (0, 0);
             loop {
                 let mut attempt = update.clone();
@@ -239,7 +306,9 @@ impl TableCommitter {
                     locator.follow(&self.table, &self.files).await?;
                     // Without a key, the copies of deleted rows cannot be told from equal ones.
                     if self.declared.key.is_empty() && locator.deleted_rows() < deleted {
-                        return Err(Error::unavailable("another writer has rewritten files whose rows the sink replaces"));
+                        return Err(Error::unavailable(
+                            "another writer has rewritten files whose rows the sink replaces",
+                        ));
                     }
                 }
                 if let Some(locator) = &mut self.locator {
@@ -254,15 +323,29 @@ impl TableCommitter {
                 let mut updates = attempt.stage(&self.table, &self.files).await?;
                 updates.push(json!({"action": "set-properties", "updates": {&self.name: json!(progress).to_string()}}));
                 let overwriter = self.declared.first_sink.as_ref().filter(|_| is_overwriting);
-                updates.extend(overwriter.map(|sink| json!({"action": "set-properties", "updates": {OVERWRITTEN_BY: sink}})));
+                updates.extend(overwriter.map(
+                    |sink| json!({"action": "set-properties", "updates": {OVERWRITTEN_BY: sink}}),
+                ));
                 // No failure proves that the commit has not landed, so files are left to orphan removal.
                 match self.table.commit(&updates).await {
                     Ok(()) => break,
-                    Err(error) if error.kind() == ErrorKind::Conflict && conflicts < MAX_CONFLICTS => conflicts += 1,
-                    Err(error) if error.kind() == ErrorKind::Unavailable && unknown < MAX_UNKNOWN_OUTCOMES => unknown += 1,
+                    Err(error)
+                        if error.kind() == ErrorKind::Conflict && conflicts < MAX_CONFLICTS =>
+                    {
+                        conflicts += 1
+                    }
+                    Err(error)
+                        if error.kind() == ErrorKind::Unavailable
+                            && unknown < MAX_UNKNOWN_OUTCOMES =>
+                    {
+                        unknown += 1
+                    }
                     Err(error) => return Err(error),
                 }
-                clock::sleep(Duration::from_millis(random::next_u64() % (25 << (conflicts + unknown).min(5)))).await;
+                clock::sleep(Duration::from_millis(
+                    random::next_u64() % (25 << (conflicts + unknown).min(5)),
+                ))
+                .await;
                 if self.refresh(Some(update.id)).await? {
                     self.table.repair_hint().await?;
                     break;
@@ -289,11 +372,16 @@ impl TableCommitter {
 }
 
 /// Sorts changes by key and keeps the last of each. Returns the rows to write, in their order.
-fn keep_last_changes(changes: &mut Vec<(crate::key_index::KeyDigest, u32)>, kinds: &[i16]) -> Vec<u32> {
+fn keep_last_changes(
+    changes: &mut Vec<(crate::key_index::KeyDigest, u32)>,
+    kinds: &[i16],
+) -> Vec<u32> {
     changes.sort_unstable_by_key(|(key, row)| (*key, !*row));
     changes.dedup_by_key(|(key, _)| *key);
     let mut is_written = vec![false; kinds.len()];
-    changes.iter().for_each(|(_, row)| is_written[*row as usize] = kinds[*row as usize] == change::PUT);
+    changes
+        .iter()
+        .for_each(|(_, row)| is_written[*row as usize] = kinds[*row as usize] == change::PUT);
     (0..kinds.len() as u32).filter(|row| is_written[*row as usize]).collect()
 }
 
@@ -301,7 +389,16 @@ fn keep_last_changes(changes: &mut Vec<(crate::key_index::KeyDigest, u32)>, kind
 mod tests {
     #[test]
     fn progress_of_format_1_is_read() {
-        let stored: super::SinkProgress = serde_json::from_str(include_str!("../../../tests/upgrade/iceberg/sink.json")).unwrap();
-        assert_eq!(stored, super::SinkProgress { position: 120, timeline: 0, snapshot_id: 9_007_199_254_740_993, sequence_number: 4 });
+        let stored: super::SinkProgress =
+            serde_json::from_str(include_str!("../../../tests/upgrade/iceberg/sink.json")).unwrap();
+        assert_eq!(
+            stored,
+            super::SinkProgress {
+                position: 120,
+                timeline: 0,
+                snapshot_id: 9_007_199_254_740_993,
+                sequence_number: 4
+            }
+        );
     }
 }

@@ -25,13 +25,23 @@ const COMMIT_ATTEMPTS: usize = 4;
 /// Of one partition. Only files of similar size are merged, so a row is rewritten a logarithmic number of times.
 fn pick(mut tasks: Vec<FileScanTask>, target_bytes: u64) -> Vec<FileScanTask> {
     let is_sparse = |task: &mut FileScanTask| {
-        let deleted: u64 = task.deletes.iter().filter(|file| file.referenced_file.is_some()).map(|file| u64::from(file.rows)).sum();
+        let deleted: u64 = task
+            .deletes
+            .iter()
+            .filter(|file| file.referenced_file.is_some())
+            .map(|file| u64::from(file.rows))
+            .sum();
         deleted * DELETED_SHARE >= task.file.rows.into()
     };
     let sparse = Vec::from_iter(tasks.extract_if(.., is_sparse));
     tasks.sort_by_key(|task| task.file.size_bytes);
     let (mut count, mut smaller) = (0, 0);
-    for (at, size) in tasks.iter().map(|task| task.file.size_bytes).take_while(|size| *size < target_bytes / 2).enumerate() {
+    for (at, size) in tasks
+        .iter()
+        .map(|task| task.file.size_bytes)
+        .take_while(|size| *size < target_bytes / 2)
+        .enumerate()
+    {
         if size <= TINY_BYTES.max(smaller / 2) && at + 1 + sparse.len() >= MIN_INPUT_FILES {
             count = at + 1;
         }
@@ -43,10 +53,13 @@ fn pick(mut tasks: Vec<FileScanTask>, target_bytes: u64) -> Vec<FileScanTask> {
 
 fn plan(table: &IcebergTable, files: &SnapshotFiles, target_bytes: u64) -> Vec<FileScanTask> {
     let mut partitions: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for task in files.tasks(&table.metadata).into_iter().filter(|task| task.file.format == "PARQUET") {
+    for task in
+        files.tasks(&table.metadata).into_iter().filter(|task| task.file.format == "PARQUET")
+    {
         partitions.entry((task.file.spec_id, task.file.partition.clone())).or_default().push(task);
     }
-    let mut groups = Vec::from_iter(partitions.into_values().map(|tasks| pick(tasks, target_bytes)));
+    let mut groups =
+        Vec::from_iter(partitions.into_values().map(|tasks| pick(tasks, target_bytes)));
     groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
     let (mut inputs, mut bytes) = (Vec::new(), 0);
     for group in groups {
@@ -64,18 +77,26 @@ fn plan(table: &IcebergTable, files: &SnapshotFiles, target_bytes: u64) -> Vec<F
 }
 
 /// One round. Returns whether there was anything to rewrite.
-pub(super) async fn run(table: &mut IcebergTable, files: &mut SnapshotFiles, pool: &WriterPool) -> Result<bool> {
+pub(super) async fn run(
+    table: &mut IcebergTable,
+    files: &mut SnapshotFiles,
+    pool: &WriterPool,
+) -> Result<bool> {
     files.load(table, table.metadata.current()).await?;
     let (memory_bytes, base) = (pool.lease().memory_bytes() / 2, table.metadata.clone());
     let inputs = plan(table, files, target_file_bytes(&base, pool).min(memory_bytes / 2) as u64);
     if inputs.is_empty() {
         return Ok(false);
     }
-    let mut fields = Vec::from_iter(base.columns(None).iter().filter(|field| field.of != IcebergType::Unknown).cloned());
+    let mut fields = Vec::from_iter(
+        base.columns(None).iter().filter(|field| field.of != IcebergType::Unknown).cloned(),
+    );
     fields.extend(lineage_fields().into_iter().filter(|_| base.format_version > 2));
     let mut writer = DataFileWriter::new(table, fields, pool)?;
     let live = DeleteLoader::new(memory_bytes).live_rows(table, &inputs).await?;
-    let mut batches = TableScanner::new(table, &writer.fields, memory_bytes).with_required(&writer.fields).read(live, true);
+    let mut batches = TableScanner::new(table, &writer.fields, memory_bytes)
+        .with_required(&writer.fields)
+        .read(live, true);
     let mut partition = &inputs[0].file.partition;
     while let Some(batch) = batches.try_next().await? {
         if std::mem::replace(&mut partition, &inputs[batch.index].file.partition) != partition {
@@ -84,8 +105,11 @@ pub(super) async fn run(table: &mut IcebergTable, files: &mut SnapshotFiles, poo
         writer.write(&batch.rows).await?;
     }
     let added = writer.finish().await?;
-    let update =
-        SnapshotUpdate { is_rewrite: true, removed: inputs.iter().map(|task| task.file.id()).collect(), ..SnapshotUpdate::new(added) };
+    let update = SnapshotUpdate {
+        is_rewrite: true,
+        removed: inputs.iter().map(|task| task.file.id()).collect(),
+        ..SnapshotUpdate::new(added)
+    };
     for _ in 0..COMMIT_ATTEMPTS {
         let updates = update.clone().stage(table, files).await?;
         match table.commit(&updates).await {
@@ -93,8 +117,12 @@ pub(super) async fn run(table: &mut IcebergTable, files: &mut SnapshotFiles, poo
             committed => return committed.map(|()| true),
         }
         files.load(table, table.metadata.current()).await?;
-        let now: HashMap<_, _> = files.tasks(&table.metadata).into_iter().map(|task| (task.file.id(), task)).collect();
-        if !inputs.iter().all(|input| now.get(&input.file.id()).is_some_and(|task| task.has_same_deletes(input))) {
+        let now: HashMap<_, _> =
+            files.tasks(&table.metadata).into_iter().map(|task| (task.file.id(), task)).collect();
+        if !inputs
+            .iter()
+            .all(|input| now.get(&input.file.id()).is_some_and(|task| task.has_same_deletes(input)))
+        {
             break;
         }
     }

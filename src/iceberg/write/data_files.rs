@@ -31,7 +31,10 @@ const COLUMN_BYTES: usize = 1 << 10;
 
 /// A file is in memory until it is complete.
 pub(super) fn target_file_bytes(table: &TableMetadata, pool: &WriterPool) -> usize {
-    table.property("write.target-file-size-bytes").unwrap_or(DEFAULT_FILE_BYTES).min(pool.memory_bytes() / 4)
+    table
+        .property("write.target-file-size-bytes")
+        .unwrap_or(DEFAULT_FILE_BYTES)
+        .min(pool.memory_bytes() / 4)
 }
 
 pub(super) fn parquet_properties(table: &TableMetadata) -> Result<WriterPropertiesBuilder> {
@@ -42,7 +45,11 @@ pub(super) fn parquet_properties(table: &TableMetadata) -> Result<WriterProperti
         Some("snappy") => Compression::SNAPPY,
         Some("lz4" | "lz4_raw") => Compression::LZ4_RAW,
         Some("uncompressed" | "none") => Compression::UNCOMPRESSED,
-        Some(other) => return Err(Error::unsupported(format!("write.parquet.compression-codec {other} is not supported"))),
+        Some(other) => {
+            return Err(Error::unsupported(format!(
+                "write.parquet.compression-codec {other} is not supported"
+            )));
+        }
     };
     Ok(WriterProperties::builder()
         .set_compression(compression)
@@ -62,8 +69,20 @@ fn values_of(columns: &[ArrayRef], fields: &[NestedField], id: i32) -> Option<Ar
 }
 
 fn nan_count(values: &dyn Array) -> Option<usize> {
-    let singles = || Some(values.as_primitive_opt::<Float32Type>()?.iter().flatten().filter(|value| value.is_nan()).count());
-    values.as_primitive_opt::<Float64Type>().map(|values| values.iter().flatten().filter(|value| value.is_nan()).count()).or_else(singles)
+    let singles = || {
+        Some(
+            values
+                .as_primitive_opt::<Float32Type>()?
+                .iter()
+                .flatten()
+                .filter(|value| value.is_nan())
+                .count(),
+        )
+    };
+    values
+        .as_primitive_opt::<Float64Type>()
+        .map(|values| values.iter().flatten().filter(|value| value.is_nan()).count())
+        .or_else(singles)
 }
 
 struct OpenDataFile {
@@ -111,19 +130,32 @@ impl DataFileWriter {
         for part in &self.table.metadata.spec(self.table.metadata.default_spec_id)?.fields {
             let transform = part.transform();
             if transform == PartitionTransform::Unknown {
-                return Err(Error::unsupported(format!("the partition transform {} is not supported", part.transform)));
+                return Err(Error::unsupported(format!(
+                    "the partition transform {} is not supported",
+                    part.transform
+                )));
             }
-            columns.push(match values_of(rows.columns(), &self.fields, part.source_id).zip(field_by_id(&self.fields, part.source_id)) {
-                Some((values, field)) => {
-                    SingleValue::of_array(&values)?.into_iter().map(|value| transform.apply(value?, &field.of)).collect()
-                }
-                None => vec![None; rows.num_rows()],
-            });
+            columns.push(
+                match values_of(rows.columns(), &self.fields, part.source_id)
+                    .zip(field_by_id(&self.fields, part.source_id))
+                {
+                    Some((values, field)) => SingleValue::of_array(&values)?
+                        .into_iter()
+                        .map(|value| transform.apply(value?, &field.of))
+                        .collect(),
+                    None => vec![None; rows.num_rows()],
+                },
+            );
         }
         let all = Vec::from_iter(0..rows.num_rows() as u32);
         let mut partitions: HashMap<PartitionTuple, Vec<u32>> = HashMap::new();
-        for run in all.chunk_by(|a, b| columns.iter().all(|column| column[*a as usize] == column[*b as usize])) {
-            partitions.entry(columns.iter().map(|column| column[run[0] as usize].clone()).collect()).or_default().extend(run);
+        for run in all.chunk_by(|a, b| {
+            columns.iter().all(|column| column[*a as usize] == column[*b as usize])
+        }) {
+            partitions
+                .entry(columns.iter().map(|column| column[run[0] as usize].clone()).collect())
+                .or_default()
+                .extend(run);
         }
         Ok(partitions)
     }
@@ -140,12 +172,19 @@ impl DataFileWriter {
                 addresses[*row as usize] = file.next;
                 file.next.position += 1;
             }
-            let part = if picks.len() == rows.num_rows() { rows.clone() } else { take_record_batch(rows, &UInt32Array::from(picks))? };
+            let part = if picks.len() == rows.num_rows() {
+                rows.clone()
+            } else {
+                take_record_batch(rows, &UInt32Array::from(picks))?
+            };
             for (column, field) in part.columns().iter().zip(self.fields.iter()) {
-                nan_count(column).into_iter().for_each(|count| *file.nan_counts.entry(field.id).or_default() += count as i64);
+                nan_count(column).into_iter().for_each(|count| {
+                    *file.nan_counts.entry(field.id).or_default() += count as i64
+                });
             }
             file.encoder.write(&part).await?;
-            if file.encoder.encoded_bytes() >= target_file_bytes(&self.table.metadata, &self.lease.pool)
+            if file.encoder.encoded_bytes()
+                >= target_file_bytes(&self.table.metadata, &self.lease.pool)
                 || file.next.position >= MAX_FILE_ROWS
             {
                 self.close(partition, file).await?;
@@ -157,8 +196,11 @@ impl DataFileWriter {
     }
 
     fn open_file(&mut self) -> Result<OpenDataFile> {
-        let properties = parquet_properties(&self.table.metadata)?.set_statistics_truncate_length(Some(BOUND_BYTES)).build();
-        let encoder = ParquetEncoder::new(self.schema.clone(), properties, false, self.lease.pool.clone())?;
+        let properties = parquet_properties(&self.table.metadata)?
+            .set_statistics_truncate_length(Some(BOUND_BYTES))
+            .build();
+        let encoder =
+            ParquetEncoder::new(self.schema.clone(), properties, false, self.lease.pool.clone())?;
         self.opened += 1;
         let next = RowAddress { file: self.opened - 1, position: 0 };
         Ok(OpenDataFile { next, encoder, nan_counts: BTreeMap::new(), columns: self.fields.len() })
@@ -168,11 +210,14 @@ impl DataFileWriter {
         for file in self.open.values_mut() {
             file.encoder.collect(usize::MAX).await?;
         }
-        let mut by_size = Vec::from_iter(self.open.iter().map(|(partition, file)| (file.memory_bytes(), partition.clone())));
+        let mut by_size = Vec::from_iter(
+            self.open.iter().map(|(partition, file)| (file.memory_bytes(), partition.clone())),
+        );
         by_size.sort_unstable();
         let mut held: usize = by_size.iter().map(|(bytes, _)| bytes).sum();
         while held > self.lease.memory_bytes() / 2
-            && let Some((partition, mut file)) = by_size.pop().and_then(|(_, partition)| self.open.remove_entry(&partition))
+            && let Some((partition, mut file)) =
+                by_size.pop().and_then(|(_, partition)| self.open.remove_entry(&partition))
         {
             if file.encoder.buffered_bytes() < MIN_ROW_GROUP_BYTES.max(file.memory_bytes() / 4) {
                 held -= file.memory_bytes();
@@ -188,9 +233,14 @@ impl DataFileWriter {
 
     /// The columns whose values may appear in manifests.
     fn measured_fields(&self) -> Vec<NestedField> {
-        let mode = |name: &str| self.table.metadata.property::<String>(&format!("write.metadata.metrics.{name}"));
+        let mode = |name: &str| {
+            self.table.metadata.property::<String>(&format!("write.metadata.metrics.{name}"))
+        };
         let has_bounds = |field: &&NestedField| {
-            !matches!(mode(&format!("column.{}", field.name)).or_else(|| mode("default")).as_deref(), Some("none" | "counts"))
+            !matches!(
+                mode(&format!("column.{}", field.name)).or_else(|| mode("default")).as_deref(),
+                Some("none" | "counts")
+            )
         };
         self.fields.iter().filter(has_bounds).cloned().collect()
     }
@@ -198,15 +248,20 @@ impl DataFileWriter {
     async fn close(&mut self, partition: PartitionTuple, file: OpenDataFile) -> Result<()> {
         let bytes = file.memory_bytes();
         while (self.closing.len() >= CONCURRENT_REQUESTS
-            || self.closing.iter().fold(bytes, |all, (held, _)| all + held) > self.lease.memory_bytes() / 4)
+            || self.closing.iter().fold(bytes, |all, (held, _)| all + held)
+                > self.lease.memory_bytes() / 4)
             && let Some((_, task)) = self.closing.pop_front()
         {
             self.written.push(task.join().await?);
         }
         let (table, fields) = (self.table.clone(), self.measured_fields());
         let upload = async move {
-            let stored = upload(&table, file.encoder, &fields, &file.nan_counts, ".parquet").await?;
-            Ok((file.next.file, ContentFile { spec_id: table.metadata.default_spec_id, partition, ..stored }))
+            let stored =
+                upload(&table, file.encoder, &fields, &file.nan_counts, ".parquet").await?;
+            Ok((
+                file.next.file,
+                ContentFile { spec_id: table.metadata.default_spec_id, partition, ..stored },
+            ))
         };
         self.closing.push_back((bytes, WriterTask(spawn::task("upload of a data file", upload))));
         Ok(())

@@ -41,7 +41,10 @@ pub(super) fn iceberg_type(of: &DataType) -> IcebergType {
     use IcebergType as T;
     let field = |name: &str, of: &DataType| NestedField::optional(0, name, iceberg_type(of));
     if let Some([key, value]) = map::parts(of) {
-        return T::Map(Box::new([NestedField { required: true, ..field("key", key) }, field("value", value)]));
+        return T::Map(Box::new([
+            NestedField { required: true, ..field("key", key) },
+            field("value", value),
+        ]));
     }
     match of {
         _ if is_exported_as_text(of) => T::String,
@@ -51,15 +54,21 @@ pub(super) fn iceberg_type(of: &DataType) -> IcebergType {
         DataType::Float32 => T::Float,
         DataType::Float64 => T::Double,
         // The Parquet library would store one digit in 64 bits, against the specification.
-        DataType::Decimal128(precision, scale @ 0..=38) => T::Decimal(*precision.max(&scale.cast_unsigned()).max(&2), *scale),
+        DataType::Decimal128(precision, scale @ 0..=38) => {
+            T::Decimal(*precision.max(&scale.cast_unsigned()).max(&2), *scale)
+        }
         _ if *of == NUMERIC || of.is_numeric() => WIDEST_DECIMAL,
         DataType::Date32 => T::Date,
         DataType::Time64(_) => T::Time,
         DataType::Timestamp(_, zone) => T::Timestamp(TimeUnit::Microsecond, zone.is_some()),
         _ if *of == UUID => T::Uuid,
         DataType::Binary => T::Binary,
-        DataType::List(item) | DataType::LargeList(item) => T::List(Box::new([field("element", item.data_type())])),
-        DataType::Struct(parts) if !parts.is_empty() => T::Struct(parts.iter().map(|part| field(part.name(), part.data_type())).collect()),
+        DataType::List(item) | DataType::LargeList(item) => {
+            T::List(Box::new([field("element", item.data_type())]))
+        }
+        DataType::Struct(parts) if !parts.is_empty() => {
+            T::Struct(parts.iter().map(|part| field(part.name(), part.data_type())).collect())
+        }
         _ => T::String,
     }
 }
@@ -78,7 +87,10 @@ fn mismatch(message: String) -> Error {
 
 impl TableDeclaration {
     fn fields(&self) -> Vec<NestedField> {
-        self.columns.iter().map(|column| NestedField::optional(0, &column.name, iceberg_type(&column.data_type))).collect()
+        self.columns
+            .iter()
+            .map(|column| NestedField::optional(0, &column.name, iceberg_type(&column.data_type)))
+            .collect()
     }
 
     /// Checks what needs no table.
@@ -90,14 +102,22 @@ impl TableDeclaration {
     pub(crate) fn create_request(&self) -> Result<(Value, i32)> {
         let (mut fields, mut last_id) = (self.fields(), 0);
         assign_ids(&mut fields, &mut last_id);
-        let can_identify =
-            |at: &usize| !self.columns[*at].nullable && !self.columns[*at].data_type.is_floating() && fields[*at].of.children().is_empty();
+        let can_identify = |at: &usize| {
+            !self.columns[*at].nullable
+                && !self.columns[*at].data_type.is_floating()
+                && fields[*at].of.children().is_empty()
+        };
         let key = if self.key.iter().all(can_identify) { self.key.as_slice() } else { &[] };
         key.iter().for_each(|at| fields[*at].required = true);
         let spec = PartitionSpec { spec_id: 0, fields: self.partition_fields(&fields)? };
-        let schema = IcebergSchema { schema_id: 0, identifier_field_ids: Some(key.iter().map(|at| fields[*at].id).collect()), fields };
+        let schema = IcebergSchema {
+            schema_id: 0,
+            identifier_field_ids: Some(key.iter().map(|at| fields[*at].id).collect()),
+            fields,
+        };
         let mut request = json!({"schema": schema.to_json(), "partition-spec": spec, "stage-create": false, "properties": self.properties});
-        request["properties"]["format-version"] = self.format_version.unwrap_or(2).to_string().into();
+        request["properties"]["format-version"] =
+            self.format_version.unwrap_or(2).to_string().into();
         self.location.iter().for_each(|location| request["location"] = json!(location));
         Ok((request, last_id))
     }
@@ -109,31 +129,54 @@ impl TableDeclaration {
             character == ',' && !is_inside
         });
         let mut fields: Vec<PartitionField> = Vec::new();
-        for (item, field_id) in items.map(str::trim).filter(|item| !item.is_empty()).zip(FIRST_FIELD_ID..) {
+        for (item, field_id) in
+            items.map(str::trim).filter(|item| !item.is_empty()).zip(FIRST_FIELD_ID..)
+        {
             let wrong = |why: &str| {
-                invalid(format!("\"{item}\" in option \"partition_by\" {why}"))
-                    .with_hint("Use c, year(c), month(c), day(c), hour(c), bucket(n, c) or truncate(n, c).")
+                invalid(format!("\"{item}\" in option \"partition_by\" {why}")).with_hint(
+                    "Use c, year(c), month(c), day(c), hour(c), bucket(n, c) or truncate(n, c).",
+                )
             };
-            let (function, arguments) = item.strip_suffix(')').and_then(|call| call.split_once('(')).unwrap_or(("identity", item));
+            let (function, arguments) = item
+                .strip_suffix(')')
+                .and_then(|call| call.split_once('('))
+                .unwrap_or(("identity", item));
             let function = function.trim().to_lowercase().trim_end_matches('s').to_owned();
-            let (transform, column) = match arguments.split_once(',').map(|(a, b)| (a.trim(), b.trim())) {
-                Some((number, column) | (column, number)) if number.parse::<i32>().is_ok() => (format!("{function}[{number}]"), column),
-                _ => (function.clone(), arguments.trim()),
+            let (transform, column) =
+                match arguments.split_once(',').map(|(a, b)| (a.trim(), b.trim())) {
+                    Some((number, column) | (column, number)) if number.parse::<i32>().is_ok() => {
+                        (format!("{function}[{number}]"), column)
+                    }
+                    _ => (function.clone(), arguments.trim()),
+                };
+            let source = &columns[position_by_name(columns, column.trim_matches('"'))
+                .ok_or_else(|| wrong("names no column"))?];
+            let mut name = if function == "identity" {
+                source.name.clone()
+            } else {
+                format!("{}_{function}", source.name)
             };
-            let source = &columns[position_by_name(columns, column.trim_matches('"')).ok_or_else(|| wrong("names no column"))?];
-            let mut name = if function == "identity" { source.name.clone() } else { format!("{}_{function}", source.name) };
             while function != "identity" && position_by_name(columns, &name).is_some() {
                 name.push('_');
             }
             let field = PartitionField { name, transform, source_id: source.id, field_id };
-            field.transform().result_type(&source.of).ok_or_else(|| wrong(&format!("is not a transform of type {}", source.of)))?;
-            if let (PartitionTransform::Truncate(width), IcebergType::Decimal(precision, _)) = (field.transform(), &source.of)
+            field
+                .transform()
+                .result_type(&source.of)
+                .ok_or_else(|| wrong(&format!("is not a transform of type {}", source.of)))?;
+            if let (PartitionTransform::Truncate(width), IcebergType::Decimal(precision, _)) =
+                (field.transform(), &source.of)
                 && i128::from(width) > 10i128.pow((*precision).into())
             {
                 return Err(wrong("is wider than its column"));
             }
-            let is_time = |field: &PartitionField| ["year", "month", "day", "hour"].contains(&field.transform.as_str());
-            if fields.iter().any(|other| other.name == field.name || other.source_id == source.id && is_time(other) && is_time(&field)) {
+            let is_time = |field: &PartitionField| {
+                ["year", "month", "day", "hour"].contains(&field.transform.as_str())
+            };
+            if fields.iter().any(|other| {
+                other.name == field.name
+                    || other.source_id == source.id && is_time(other) && is_time(&field)
+            }) {
                 return Err(wrong("is redundant"));
             }
             fields.push(field);
@@ -148,32 +191,58 @@ impl TableDeclaration {
         self.schema_updates(table)?;
         let shape = |fields: &[PartitionField]| {
             Vec::from_iter(
-                fields.iter().map(|field| (field.source_id, field.transform())).filter(|(_, of)| *of != PartitionTransform::Void),
+                fields
+                    .iter()
+                    .map(|field| (field.source_id, field.transform()))
+                    .filter(|(_, of)| *of != PartitionTransform::Void),
             )
         };
         let existing = shape(&table.spec(table.default_spec_id)?.fields);
         let differences = [
             (
                 "partition_by",
-                self.partition_by.is_some() && !self.partition_fields(table.columns(None)).is_ok_and(|own| shape(&own) == existing),
+                self.partition_by.is_some()
+                    && !self
+                        .partition_fields(table.columns(None))
+                        .is_ok_and(|own| shape(&own) == existing),
             ),
-            ("format_version", self.format_version.is_some_and(|version| version != table.format_version)),
-            ("table.location", self.location.as_ref().is_some_and(|location| location.trim_end_matches('/') != table.location)),
+            (
+                "format_version",
+                self.format_version.is_some_and(|version| version != table.format_version),
+            ),
+            (
+                "table.location",
+                self.location
+                    .as_ref()
+                    .is_some_and(|location| location.trim_end_matches('/') != table.location),
+            ),
         ];
-        let has_rows = table.current().is_some_and(|current| current.summary["total-data-files"] != "0");
+        let has_rows =
+            table.current().is_some_and(|current| current.summary["total-data-files"] != "0");
         let kept = (has_rows && !self.overwrites)
             .then(|| "the Iceberg table has rows, which a new sink keeps unless it has mode = 'overwrite'".to_owned());
         let differing = differences.iter().filter(|(_, differs)| *differs);
-        Ok(differing.map(|(name, _)| format!("option \"{name}\" has no effect: the Iceberg table has another")).chain(kept).collect())
+        Ok(differing
+            .map(|(name, _)| {
+                format!("option \"{name}\" has no effect: the Iceberg table has another")
+            })
+            .chain(kept)
+            .collect())
     }
 
     /// The updates that add and widen columns; empty if the table needs none.
     pub(super) fn schema_updates(&self, table: &TableMetadata) -> Result<Vec<Value>> {
         let mut own = self.fields();
         for (at, column) in self.columns.iter().enumerate() {
-            table.column(&column.name, None).iter().for_each(|known| own[at].name.clone_from(&known.name));
+            table
+                .column(&column.name, None)
+                .iter()
+                .for_each(|known| own[at].name.clone_from(&known.name));
             if own[..at].iter().any(|other| other.name == own[at].name) {
-                return Err(mismatch(format!("two columns of the sink match column \"{}\" of the Iceberg table", own[at].name)));
+                return Err(mismatch(format!(
+                    "two columns of the sink match column \"{}\" of the Iceberg table",
+                    own[at].name
+                )));
             }
         }
         let (mut schema, mut last_id) = (table.schema().clone(), table.last_column_id);
@@ -190,18 +259,30 @@ impl TableDeclaration {
     }
 
     fn merge(&self, stored: &mut Vec<NestedField>, own: &[NestedField]) -> Result<()> {
-        if let Some(field) =
-            stored.iter().find(|field| field.required && field.write_default.is_none() && position_by_name(own, &field.name).is_none())
-        {
-            return Err(mismatch(format!("the Iceberg table requires column \"{}\", which the sink lacks", field.name)));
+        if let Some(field) = stored.iter().find(|field| {
+            field.required
+                && field.write_default.is_none()
+                && position_by_name(own, &field.name).is_none()
+        }) {
+            return Err(mismatch(format!(
+                "the Iceberg table requires column \"{}\", which the sink lacks",
+                field.name
+            )));
         }
         for field in own {
             match position_by_name(stored, &field.name) {
-                Some(at) => self.merge_type(&mut stored[at].of, &field.of).map_err(|error| field.blame(error))?,
+                Some(at) => self
+                    .merge_type(&mut stored[at].of, &field.of)
+                    .map_err(|error| field.blame(error))?,
                 None if self.may_evolve => stored.push(field.clone()),
                 None => {
-                    let error = Error::user(SqlState::UNDEFINED_COLUMN, format!("the Iceberg table has no column \"{}\"", field.name));
-                    return Err(error.with_hint("A new sink with auto.schema.change = 'true' adds it."));
+                    let error = Error::user(
+                        SqlState::UNDEFINED_COLUMN,
+                        format!("the Iceberg table has no column \"{}\"", field.name),
+                    );
+                    return Err(
+                        error.with_hint("A new sink with auto.schema.change = 'true' adds it.")
+                    );
                 }
             }
         }
@@ -216,10 +297,16 @@ impl TableDeclaration {
         }
         match (stored, own) {
             (T::Struct(stored), T::Struct(own)) => self.merge(stored, own),
-            (stored @ T::List(_), T::List(_)) | (stored @ T::Map(_), T::Map(_)) => {
-                stored.children_mut().iter_mut().zip(own.children()).try_for_each(|(stored, own)| self.merge_type(&mut stored.of, &own.of))
+            (stored @ T::List(_), T::List(_)) | (stored @ T::Map(_), T::Map(_)) => stored
+                .children_mut()
+                .iter_mut()
+                .zip(own.children())
+                .try_for_each(|(stored, own)| self.merge_type(&mut stored.of, &own.of)),
+            (T::Decimal(_, scale), T::Decimal(_, needed))
+                if *scale >= *needed || *own == WIDEST_DECIMAL =>
+            {
+                Ok(())
             }
-            (T::Decimal(_, scale), T::Decimal(_, needed)) if *scale >= *needed || *own == WIDEST_DECIMAL => Ok(()),
             (T::Timestamp(_, is_utc), T::Timestamp(_, same)) if is_utc == same => Ok(()),
             (T::Int | T::Long | T::Decimal(..), T::Int | T::Long)
             | (T::Double, T::Float)
@@ -227,7 +314,8 @@ impl TableDeclaration {
             | (T::String, T::Uuid) => Ok(()),
             (stored, own) if stored == own => Ok(()),
             (stored, own) => {
-                Err(mismatch(format!("the Iceberg table has type {stored}, and the sink {own}")).with_hint("Cast it in the sink's query."))
+                Err(mismatch(format!("the Iceberg table has type {stored}, and the sink {own}"))
+                    .with_hint("Cast it in the sink's query."))
             }
         }
     }

@@ -33,9 +33,10 @@ struct IndexedFile {
 }
 
 fn is_live(files: &BTreeMap<u32, IndexedFile>, RowAddress { file, position }: RowAddress) -> bool {
-    files
-        .get(&file)
-        .is_some_and(|file| !file.deleted.contains(position) && file.committed.as_ref().is_none_or(|live| live.contains(position)))
+    files.get(&file).is_some_and(|file| {
+        !file.deleted.contains(position)
+            && file.committed.as_ref().is_none_or(|live| live.contains(position))
+    })
 }
 
 pub(super) struct RowLocator {
@@ -73,26 +74,39 @@ impl RowLocator {
         let mut tasks = snapshot.tasks(&table.metadata);
         self.deletes.retain(&tasks);
         let committed = self.files.extract_if(.., |_, file| file.committed.is_some());
-        let mut known: HashMap<_, _> =
-            committed.filter_map(|(id, file)| Some((file.task.as_ref()?.file.path.clone(), (id, file)))).collect();
+        let mut known: HashMap<_, _> = committed
+            .filter_map(|(id, file)| Some((file.task.as_ref()?.file.path.clone(), (id, file))))
+            .collect();
         tasks.retain(|task| {
-            let is_same = known.get(&task.file.path).and_then(|(_, file)| file.task.as_ref()).is_some_and(|old| old.has_same_deletes(task));
+            let is_same = known
+                .get(&task.file.path)
+                .and_then(|(_, file)| file.task.as_ref())
+                .is_some_and(|old| old.has_same_deletes(task));
             self.files.extend(is_same.then(|| known.remove(&task.file.path)).flatten());
             !is_same
         });
         let mut unindexed = Vec::new();
         for (live, task) in self.deletes.live_rows(table, &tasks).await?.into_iter().zip(tasks) {
             // The index may have dropped a row that a rollback has brought back.
-            let indexed =
-                known.remove(&task.file.path).filter(|(_, file)| file.committed.as_ref().is_some_and(|old| live.rows.is_subset(old)));
+            let indexed = known.remove(&task.file.path).filter(|(_, file)| {
+                file.committed.as_ref().is_some_and(|old| live.rows.is_subset(old))
+            });
             let (id, old) = indexed.unwrap_or_else(|| {
                 unindexed.push(FileSelection { index: self.next_id as usize, ..live.clone() });
                 self.next_id += 1;
                 (self.next_id - 1, IndexedFile::default())
             });
-            self.files.insert(id, IndexedFile { task: Some(task), deleted: old.deleted & &live.rows, committed: Some(live.rows) });
+            self.files.insert(
+                id,
+                IndexedFile {
+                    task: Some(task),
+                    deleted: old.deleted & &live.rows,
+                    committed: Some(live.rows),
+                },
+            );
         }
-        let mut batches = TableScanner::new(table, &self.key, self.pool.memory_bytes() / 2).read(unindexed, false);
+        let mut batches = TableScanner::new(table, &self.key, self.pool.memory_bytes() / 2)
+            .read(unindexed, false);
         while let entries = next_keys(&mut batches).await?
             && !entries.is_empty()
         {
@@ -106,7 +120,9 @@ impl RowLocator {
         if self.files.values().any(|file| file.committed.is_none()) {
             self.index.join(&mut entries, &mut |rows, other| {
                 if self.files.get(&other.file).is_some_and(|file| file.committed.is_none()) {
-                    rows.iter().for_each(|(_, row)| self.files.entry(row.file).or_default().deleted.extend([row.position]));
+                    rows.iter().for_each(|(_, row)| {
+                        self.files.entry(row.file).or_default().deleted.extend([row.position])
+                    });
                 }
             })?;
         }
@@ -122,17 +138,24 @@ impl RowLocator {
     pub fn replace(&mut self, changes: Vec<(KeyDigest, Option<RowAddress>)>) -> Result<()> {
         let mut old = Vec::new();
         let keys = Vec::from_iter(changes.iter().map(|(key, _)| *key));
-        self.index.find(&keys, &mut |_, row| old.extend((row.file != self.tombstones && is_live(&self.files, row)).then_some(row)))?;
+        self.index.find(&keys, &mut |_, row| {
+            old.extend((row.file != self.tombstones && is_live(&self.files, row)).then_some(row))
+        })?;
         old.sort_unstable();
         for rows in old.chunk_by(|a, b| a.file == b.file) {
-            self.files.entry(rows[0].file).or_default().deleted |= RoaringBitmap::from_iter(rows.iter().map(|row| row.position));
+            self.files.entry(rows[0].file).or_default().deleted |=
+                RoaringBitmap::from_iter(rows.iter().map(|row| row.position));
         }
         let tombstone = RowAddress { file: self.tombstones, position: 0 };
-        let entries = Vec::from_iter(
-            changes
-                .into_iter()
-                .map(|(key, row)| (key, row.map_or(tombstone, |row| RowAddress { file: tombstone.file + 1 + row.file, ..row }))),
-        );
+        let entries = Vec::from_iter(changes.into_iter().map(|(key, row)| {
+            (
+                key,
+                row.map_or(tombstone, |row| RowAddress {
+                    file: tombstone.file + 1 + row.file,
+                    ..row
+                }),
+            )
+        }));
         self.next_id = entries.iter().map(|(_, row)| row.file + 1).fold(self.next_id, u32::max);
         for id in self.tombstones..self.next_id {
             self.files.entry(id).or_default();
@@ -141,12 +164,20 @@ impl RowLocator {
     }
 
     /// For each of these rows, which are not indexed themselves, deletes one committed row with its key.
-    pub fn delete_equal(&mut self, rows: &arrow::array::RecordBatch, fields: &[NestedField]) -> Result<()> {
-        let columns =
-            self.key.iter().filter_map(|key| fields.iter().position(|field| field.id == key.id)).map(|at| rows.column(at).clone());
+    pub fn delete_equal(
+        &mut self,
+        rows: &arrow::array::RecordBatch,
+        fields: &[NestedField],
+    ) -> Result<()> {
+        let columns = self
+            .key
+            .iter()
+            .filter_map(|key| fields.iter().position(|field| field.id == key.id))
+            .map(|at| rows.column(at).clone());
         let mut keys = crate::key_index::digests(&Vec::from_iter(columns))?;
         keys.sort_unstable();
-        let (keys, mut wanted): (Vec<_>, Vec<_>) = keys.chunk_by(|a, b| a == b).map(|equal| (equal[0], equal.len())).unzip();
+        let (keys, mut wanted): (Vec<_>, Vec<_>) =
+            keys.chunk_by(|a, b| a == b).map(|equal| (equal[0], equal.len())).unzip();
         self.index.find(&keys, &mut |at, row| {
             if wanted[at] > 0 && is_live(&self.files, row) {
                 wanted[at] -= 1;
@@ -163,32 +194,50 @@ impl RowLocator {
     /// Takes the data writer's files.
     pub fn set_written(&mut self, written: &[ContentFile]) {
         for (file, id) in written.iter().zip(self.tombstones + 1..) {
-            self.files.entry(id).or_default().task = Some(FileScanTask { file: Arc::new(file.clone()), deletes: Vec::new() });
+            self.files.entry(id).or_default().task =
+                Some(FileScanTask { file: Arc::new(file.clone()), deletes: Vec::new() });
         }
     }
 
     /// Writes the transaction's deletes. A file that loses all its rows is removed instead.
-    pub async fn write_deletes(&mut self, table: &IcebergTable, update: &mut SnapshotUpdate) -> Result<()> {
+    pub async fn write_deletes(
+        &mut self,
+        table: &IcebergTable,
+        update: &mut SnapshotUpdate,
+    ) -> Result<()> {
         let mut deletes = Vec::new();
         for file in self.files.values().filter(|file| !file.deleted.is_empty()) {
             let Some(task) = &file.task else { continue };
-            if file.deleted.len() == file.committed.as_ref().map_or(task.file.rows.into(), RoaringBitmap::len) {
+            if file.deleted.len()
+                == file.committed.as_ref().map_or(task.file.rows.into(), RoaringBitmap::len)
+            {
                 update.removed.insert(task.file.id());
                 continue;
             }
             let mut positions = file.deleted.clone();
-            for earlier in task.deletes.iter().rev().filter(|earlier| earlier.kind == ContentKind::PositionDeletes) {
+            for earlier in task
+                .deletes
+                .iter()
+                .rev()
+                .filter(|earlier| earlier.kind == ContentKind::PositionDeletes)
+            {
                 // A vector replaces all earlier deletes. Files are merged by size, so that a small change stays cheap.
-                let is_small = earlier.referenced_file.is_some() && u64::from(earlier.rows) <= SMALL_DELETE_ROWS.max(2 * positions.len());
+                let is_small = earlier.referenced_file.is_some()
+                    && u64::from(earlier.rows) <= SMALL_DELETE_ROWS.max(2 * positions.len());
                 if table.metadata.format_version > 2 || is_small {
-                    self.deletes.positions(earlier, &task.file).into_iter().for_each(|earlier| positions |= earlier);
+                    self.deletes
+                        .positions(earlier, &task.file)
+                        .into_iter()
+                        .for_each(|earlier| positions |= earlier);
                     update.removed.extend(earlier.referenced_file.as_ref().map(|_| earlier.id()));
                 }
             }
             deletes.push((task.file.clone(), positions));
         }
         update.added.retain(|file| !update.removed.remove(&file.id()));
-        for (file, (_, positions)) in delete_files::write(table, &deletes, &self.pool).await?.into_iter().zip(deletes) {
+        for (file, (_, positions)) in
+            delete_files::write(table, &deletes, &self.pool).await?.into_iter().zip(deletes)
+        {
             self.deletes.insert(&file, positions);
             update.added.push(file);
         }
@@ -199,7 +248,9 @@ impl RowLocator {
     pub fn end(&mut self) {
         self.files.retain(|_, file| {
             let Some(task) = &file.task else { return false };
-            let live = file.committed.take().unwrap_or_else(|| FileSelection::without(0, &task.file, &RoaringBitmap::new()).rows);
+            let live = file.committed.take().unwrap_or_else(|| {
+                FileSelection::without(0, &task.file, &RoaringBitmap::new()).rows
+            });
             file.committed = Some(live - std::mem::take(&mut file.deleted));
             true
         });

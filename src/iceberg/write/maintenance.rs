@@ -37,18 +37,29 @@ pub(super) struct TableMaintenance {
 }
 
 /// Returns whether the task has done anything. A failure delays only that task.
-fn report(task: &'static str, table: &IcebergTable, next: &mut Instant, outcome: Result<bool>) -> bool {
+fn report(
+    task: &'static str,
+    table: &IcebergTable,
+    next: &mut Instant,
+    outcome: Result<bool>,
+) -> bool {
     let result = match &outcome {
         Ok(false) => return false,
         Ok(true) => "done",
         Err(error) if error.kind() == ErrorKind::Conflict => "conflict",
         Err(error) => {
-            tracing::warn!(task, table = table.metadata.table_uuid, error = error.message(), "maintenance of an Iceberg table failed");
+            tracing::warn!(
+                task,
+                table = table.metadata.table_uuid,
+                error = error.message(),
+                "maintenance of an Iceberg table failed"
+            );
             *next = clock::now() + PAUSE_AFTER_FAILURE;
             "failed"
         }
     };
-    metrics::counter!("eddyline_iceberg_maintenance_total", "task" => task, "result" => result).increment(1);
+    metrics::counter!("eddyline_iceberg_maintenance_total", "task" => task, "result" => result)
+        .increment(1);
     outcome.is_ok()
 }
 
@@ -89,7 +100,8 @@ impl TableMaintenance {
                 break;
             }
         }
-        let may_delete = self.policy.expires && table.metadata.property("gc.enabled").unwrap_or(true);
+        let may_delete =
+            self.policy.expires && table.metadata.property("gc.enabled").unwrap_or(true);
         if may_delete && start >= self.next_expiry {
             let outcome = cleanup::expire_snapshots(&mut table, &self.policy).await;
             report("expiry", &table, &mut self.next_expiry, outcome);

@@ -14,8 +14,13 @@ async fn round_trip(objects: &ObjectStorage) {
     assert_eq!(objects.get("sst/a").await.unwrap(), &b"hello"[..]);
     assert_eq!(objects.get_range("sst/a", 1..3).await.unwrap(), &b"el"[..]);
     assert!(objects.get_range("sst/a", 3..9).await.is_err());
-    let names = |list: Vec<eddyline_objects::ObjectInfo>| list.into_iter().map(|o| (o.name, o.size_bytes)).collect::<Vec<_>>();
-    assert_eq!(names(objects.list("sst/").await.unwrap()), [("sst/a".to_owned(), 5), ("sst/b".to_owned(), 0)]);
+    let names = |list: Vec<eddyline_objects::ObjectInfo>| {
+        list.into_iter().map(|o| (o.name, o.size_bytes)).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        names(objects.list("sst/").await.unwrap()),
+        [("sst/a".to_owned(), 5), ("sst/b".to_owned(), 0)]
+    );
     assert_eq!(names(objects.list("").await.unwrap()).len(), 3);
     assert!(objects.list("nothing/").await.unwrap().is_empty());
     assert_eq!(objects.stat("sst/a").await.unwrap().unwrap().size_bytes, 5);
@@ -43,7 +48,10 @@ async fn a_directory_keeps_what_was_put_and_shows_no_temporary_files() {
 
 #[tokio::test]
 async fn fail_points_hit_the_labelled_store_only() {
-    let (bad, good) = (ObjectStorage::open("memory://bad").unwrap(), ObjectStorage::open("memory://good").unwrap());
+    let (bad, good) = (
+        ObjectStorage::open("memory://bad").unwrap(),
+        ObjectStorage::open("memory://good").unwrap(),
+    );
     failpoint::set("objects.put@bad", Some(FailpointAction::Error(1)));
     assert_eq!(bad.put("a", Bytes::new()).await.unwrap_err().kind(), ErrorKind::Unavailable);
     good.put("a", Bytes::new()).await.unwrap();

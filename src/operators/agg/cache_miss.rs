@@ -23,7 +23,8 @@ impl HashAgg {
     }
 
     fn tables(&self) -> impl Iterator<Item = eddyline_types::TableId> {
-        std::iter::once(self.table.desc.id).chain(self.calls.sets.iter().map(|sets| sets.table.desc.id))
+        std::iter::once(self.table.desc.id)
+            .chain(self.calls.sets.iter().map(|sets| sets.table.desc.id))
     }
 
     /// The first rows of every table; all, if there is one group only.
@@ -83,7 +84,9 @@ impl HashAgg {
         };
         let (keys, _) = sorted(&self.table.keys(&columns, unknown.len())?)?;
         let groups = Ok(StateRequest::Get { table: self.table.desc.id, keys });
-        std::iter::once(groups).chain(self.calls.sets.iter().map(|sets| prefixes(&sets.table))).collect()
+        std::iter::once(groups)
+            .chain(self.calls.sets.iter().map(|sets| prefixes(&sets.table)))
+            .collect()
     }
 
     /// Requests the stored rows of changed groups that are not loaded yet.
@@ -94,13 +97,20 @@ impl HashAgg {
             return Ok(None);
         }
         let slots: Vec<u32> = unread.iter().map(|at| self.dirty[*at as usize]).collect();
-        let (keys, order) = sorted(&self.table.keys(&self.keys.key_columns(&slots)?, slots.len())?)?;
+        let (keys, order) =
+            sorted(&self.table.keys(&self.keys.key_columns(&slots)?, slots.len())?)?;
         self.requested = Some((keys.clone(), order.iter().map(|i| unread[*i as usize]).collect()));
         Ok(Some(StateRequest::Get { table: self.table.desc.id, keys }))
     }
 
     /// Merges stored rows into their groups' current records (new input only so far) and old records (empty so far).
-    pub(super) fn merge(&mut self, requested: &BinaryArray, places: &[u32], rows: &RecordBatch, found: &BinaryArray) -> Result<()> {
+    pub(super) fn merge(
+        &mut self,
+        requested: &BinaryArray,
+        places: &[u32],
+        rows: &RecordBatch,
+        found: &BinaryArray,
+    ) -> Result<()> {
         let mut at = 0;
         let mut old = Vec::with_capacity(found.len());
         for key in found.iter().flatten() {
@@ -125,9 +135,13 @@ impl HashAgg {
         let room = (self.keys.len() as f64 * bytes as f64 / held as f64) as usize;
         let stride = self.keys.stride();
         let used = |record: &[u64]| record[FLAGS] & USED != 0;
-        let records = || self.keys.words().chunks_exact(stride).zip(0u32..).filter(|(r, _)| used(r));
+        let records =
+            || self.keys.words().chunks_exact(stride).zip(0u32..).filter(|(r, _)| used(r));
         let mut recent = EvictionOrder::new(records().map(|(r, _)| r[FLAGS] >> CHANGED_AT), room);
-        let kept: Vec<u32> = records().filter(|(r, _)| recent.keeps(r[FLAGS] >> CHANGED_AT)).map(|(_, slot)| slot).collect();
+        let kept: Vec<u32> = records()
+            .filter(|(r, _)| recent.keeps(r[FLAGS] >> CHANGED_AT))
+            .map(|(_, slot)| slot)
+            .collect();
         self.keep(&kept);
         self.resident = false;
     }

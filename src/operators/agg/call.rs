@@ -32,24 +32,50 @@ pub struct CompiledAggCalls {
 }
 
 /// The rows that pass a filter and have no NULL in these columns; `None`: all.
-fn select(chunk: &Chunk, filter: Option<usize>, arguments: &[usize]) -> Result<Option<BooleanBuffer>> {
-    let mask =
-        filter.map(|at| chunk.column(at).as_boolean_opt().ok_or_else(|| Error::internal("the filter of an aggregate is not boolean")));
-    let nulls = arguments.iter().chain(&filter).filter_map(|at| chunk.column(*at).logical_nulls()).filter(|nulls| nulls.null_count() > 0);
-    Ok(nulls.map(|nulls| nulls.into_inner()).chain(mask.transpose()?.map(|mask| mask.values().clone())).reduce(|a, b| &a & &b))
+fn select(
+    chunk: &Chunk,
+    filter: Option<usize>,
+    arguments: &[usize],
+) -> Result<Option<BooleanBuffer>> {
+    let mask = filter.map(|at| {
+        chunk
+            .column(at)
+            .as_boolean_opt()
+            .ok_or_else(|| Error::internal("the filter of an aggregate is not boolean"))
+    });
+    let nulls = arguments
+        .iter()
+        .chain(&filter)
+        .filter_map(|at| chunk.column(*at).logical_nulls())
+        .filter(|nulls| nulls.null_count() > 0);
+    Ok(nulls
+        .map(|nulls| nulls.into_inner())
+        .chain(mask.transpose()?.map(|mask| mask.values().clone()))
+        .reduce(|a, b| &a & &b))
 }
 
 impl CompiledAggCall {
     fn new(call: &AggCall, input: &Schema, at: usize) -> Result<Self> {
         let argument = call.argument.map(|column| input.field(column));
-        let (distinct, of) = (if call.distinct { "distinct " } else { "" }, argument.map(|field| field.data_type()));
-        let text = format!("{}({distinct}{})", call.function.name(), argument.map_or("*", |field| field.name()));
-        let refuse = || Error::unsupported(format!("{text} over {} is not supported", of.map_or("rows".to_owned(), |of| of.to_string())));
+        let (distinct, of) =
+            (if call.distinct { "distinct " } else { "" }, argument.map(|field| field.data_type()));
+        let text = format!(
+            "{}({distinct}{})",
+            call.function.name(),
+            argument.map_or("*", |field| field.name())
+        );
+        let refuse = || {
+            Error::unsupported(format!(
+                "{text} over {} is not supported",
+                of.map_or("rows".to_owned(), |of| of.to_string())
+            ))
+        };
         let function = functions::of_call(call, of)?.ok_or_else(refuse)?;
         if call.distinct && call.multiset.is_none() {
             return Err(Error::internal(format!("{text} has no table for its values")));
         }
-        let second = if let AggFunction::CoMoment(column) = call.function { Some(column) } else { None };
+        let second =
+            if let AggFunction::CoMoment(column) = call.function { Some(column) } else { None };
         // Only `count(*)` has no words.
         let words = if function.words() == 0 { ROWS..ROWS } else { at..at + function.words() };
         Ok(CompiledAggCall {
@@ -65,20 +91,41 @@ impl CompiledAggCall {
 
 impl CompiledAggCalls {
     /// Calls over chunks of schema `input`; `tables` finds the descriptors of their values.
-    pub fn new(calls: &[AggCall], input: &Schema, is_append_only: bool, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
+    pub fn new(
+        calls: &[AggCall],
+        input: &Schema,
+        is_append_only: bool,
+        tables: &dyn Fn(TableId) -> Result<TableDesc>,
+    ) -> Result<Self> {
         let mut all = CompiledAggCalls { calls: Vec::new(), sets: Vec::new(), stride: CALLS };
         for planned in calls {
             let mut call = CompiledAggCall::new(planned, input, all.stride)?;
             all.stride += call.words.len();
             if let Some(table) = planned.multiset {
-                let argument = planned.argument.ok_or_else(|| Error::internal("count(*) cannot be distinct"))?;
-                let (known, of) = (all.sets.iter().position(|sets| sets.table.desc.id == table), input.field(argument).data_type());
+                let argument = planned
+                    .argument
+                    .ok_or_else(|| Error::internal("count(*) cannot be distinct"))?;
+                let (known, of) = (
+                    all.sets.iter().position(|sets| sets.table.desc.id == table),
+                    input.field(argument).data_type(),
+                );
                 call.sets = Some(known.unwrap_or(all.sets.len()));
                 match (known, planned.function.reads_order()) {
                     (Some(_), _) => {}
-                    (None, true) => all.sets.push(ValueSets::ordered(tables(table)?, argument, of, planned.filter)?),
+                    (None, true) => all.sets.push(ValueSets::ordered(
+                        tables(table)?,
+                        argument,
+                        of,
+                        planned.filter,
+                    )?),
                     (None, false) => {
-                        all.sets.push(ValueSets::hashed(tables(table)?, argument, of, AggCall::filters_of(calls, table), is_append_only)?);
+                        all.sets.push(ValueSets::hashed(
+                            tables(table)?,
+                            argument,
+                            of,
+                            AggCall::filters_of(calls, table),
+                            is_append_only,
+                        )?);
                     }
                 }
             }
@@ -90,29 +137,53 @@ impl CompiledAggCalls {
     /// Folds a chunk into the records `slots`, one for each row.
     pub fn update(&mut self, words: &mut [u64], slots: &[u32], chunk: &Chunk) -> Result<()> {
         let (stride, weights) = (self.stride, chunk.weights());
-        AggRows { slots, select: None, weights }.each(|_, slot, weight| add(&mut words[slot * stride + ROWS], weight));
+        AggRows { slots, select: None, weights }
+            .each(|_, slot, weight| add(&mut words[slot * stride + ROWS], weight));
         for call in self.calls.iter_mut().filter(|call| call.sets.is_none()) {
             let select = select(chunk, call.filter, &call.arguments)?;
-            let arguments: Vec<ArrayRef> = call.arguments.iter().map(|at| chunk.column(*at).clone()).collect();
+            let arguments: Vec<ArrayRef> =
+                call.arguments.iter().map(|at| chunk.column(*at).clone()).collect();
             let records = GroupRecordsMut { words, stride, at: call.words.start };
-            call.function.update(records, &AggRows { slots, select: select.as_ref(), weights }, &arguments)?;
+            call.function.update(
+                records,
+                &AggRows { slots, select: select.as_ref(), weights },
+                &arguments,
+            )?;
         }
         for which in 0..self.sets.len() {
             let ValueSets { argument, filters, .. } = &self.sets[which];
-            let selects = filters.iter().map(|filter| select(chunk, *filter, &[*argument])).collect::<Result<Vec<_>>>()?;
-            let inputs: Vec<AggRows<'_>> = selects.iter().map(|select| AggRows { slots, select: select.as_ref(), weights }).collect();
+            let selects = filters
+                .iter()
+                .map(|filter| select(chunk, *filter, &[*argument]))
+                .collect::<Result<Vec<_>>>()?;
+            let inputs: Vec<AggRows<'_>> = selects
+                .iter()
+                .map(|select| AggRows { slots, select: select.as_ref(), weights })
+                .collect();
             self.add_values(words, which, chunk.column(*argument), &inputs, false)?;
         }
         Ok(())
     }
 
     /// Counts values. Calls with DISTINCT fold in those that appear, and take out those that disappear.
-    fn add_values(&mut self, words: &mut [u64], which: usize, column: &ArrayRef, inputs: &[AggRows<'_>], is_stored: bool) -> Result<()> {
+    fn add_values(
+        &mut self,
+        words: &mut [u64],
+        which: usize,
+        column: &ArrayRef,
+        inputs: &[AggRows<'_>],
+        is_stored: bool,
+    ) -> Result<()> {
         let crossings = self.sets[which].add(column, inputs, is_stored)?;
         for (filter, crossed) in self.sets[which].filters.iter().zip(&crossings) {
             let select = BooleanBuffer::collect_bool(crossed.len(), |row| crossed[row] != 0);
-            let input = AggRows { slots: inputs[0].slots, select: Some(&select), weights: Some(crossed) };
-            for call in self.calls.iter_mut().filter(|call| call.sets == Some(which) && call.filter == *filter) {
+            let input =
+                AggRows { slots: inputs[0].slots, select: Some(&select), weights: Some(crossed) };
+            for call in self
+                .calls
+                .iter_mut()
+                .filter(|call| call.sets == Some(which) && call.filter == *filter)
+            {
                 let records = GroupRecordsMut { words, stride: self.stride, at: call.words.start };
                 call.function.update(records, &input, std::slice::from_ref(column))?;
             }
@@ -121,15 +192,28 @@ impl CompiledAggCalls {
     }
 
     /// Restores rows of a table of values: `columns` are the value and its counts.
-    pub fn load_values(&mut self, words: &mut [u64], slots: &[u32], table: TableId, columns: &[ArrayRef]) -> Result<()> {
+    pub fn load_values(
+        &mut self,
+        words: &mut [u64],
+        slots: &[u32],
+        table: TableId,
+        columns: &[ArrayRef],
+    ) -> Result<()> {
         let which = self.sets.iter().position(|sets| sets.table.desc.id == table);
-        let which = which.ok_or_else(|| Error::internal(format!("table {table} is not an aggregate's")))?;
-        let weights = columns[1..].iter().map(|counts| &counts.as_primitive::<Int64Type>().values()[..]);
-        let inputs: Vec<AggRows<'_>> = weights.map(|weights| AggRows { slots, select: None, weights: Some(weights) }).collect();
+        let which =
+            which.ok_or_else(|| Error::internal(format!("table {table} is not an aggregate's")))?;
+        let weights =
+            columns[1..].iter().map(|counts| &counts.as_primitive::<Int64Type>().values()[..]);
+        let inputs: Vec<AggRows<'_>> = weights
+            .map(|weights| AggRows { slots, select: None, weights: Some(weights) })
+            .collect();
         self.add_values(words, which, &columns[0], &inputs, true)?;
         for run in slots.chunk_by(|a, b| a == b) {
-            let (record, values) = (&mut words[run[0] as usize * self.stride..], self.sets[which].in_order(run[0]));
-            for call in self.calls.iter_mut().filter(|call| call.sets == Some(which) && values.is_some()) {
+            let (record, values) =
+                (&mut words[run[0] as usize * self.stride..], self.sets[which].in_order(run[0]));
+            for call in
+                self.calls.iter_mut().filter(|call| call.sets == Some(which) && values.is_some())
+            {
                 call.function.settle(&mut record[call.words.clone()], values)?;
             }
         }
@@ -140,7 +224,11 @@ impl CompiledAggCalls {
     pub fn state(&self, words: &[u64]) -> Result<Vec<ArrayRef>> {
         let mut columns = vec![GroupRecords { words, stride: self.stride, at: ROWS }.counts(0)];
         for call in self.calls.iter().filter(|call| call.sets.is_none()) {
-            columns.extend(call.function.state(GroupRecords { words, stride: self.stride, at: call.words.start })?);
+            columns.extend(call.function.state(GroupRecords {
+                words,
+                stride: self.stride,
+                at: call.words.start,
+            })?);
         }
         Ok(columns)
     }
@@ -150,7 +238,11 @@ impl CompiledAggCalls {
         GroupRecordsMut { words, stride: self.stride, at: ROWS }.add_counts(slots, 0, &columns[0]);
         let mut taken = 1;
         for call in self.calls.iter_mut().filter(|call| call.sets.is_none()) {
-            taken += call.function.merge(GroupRecordsMut { words, stride: self.stride, at: call.words.start }, slots, &columns[taken..])?;
+            taken += call.function.merge(
+                GroupRecordsMut { words, stride: self.stride, at: call.words.start },
+                slots,
+                &columns[taken..],
+            )?;
         }
         Ok(())
     }
@@ -158,7 +250,10 @@ impl CompiledAggCalls {
     /// Completes a group's record before it is read. Only at a barrier, when deltas are complete.
     pub fn settle(&mut self, slot: u32, record: &mut [u64]) -> Result<()> {
         for call in &mut self.calls {
-            call.function.settle(&mut record[call.words.clone()], call.sets.and_then(|which| self.sets[which].in_order(slot)))?;
+            call.function.settle(
+                &mut record[call.words.clone()],
+                call.sets.and_then(|which| self.sets[which].in_order(slot)),
+            )?;
         }
         Ok(())
     }
@@ -167,7 +262,13 @@ impl CompiledAggCalls {
     pub fn results(&self, words: &[u64]) -> Result<(Vec<ArrayRef>, Vec<Vec<usize>>)> {
         let result = |call: &CompiledAggCall| {
             let mut overflows = Vec::new();
-            Ok((call.function.results(GroupRecords { words, stride: self.stride, at: call.words.start }, &mut overflows)?, overflows))
+            Ok((
+                call.function.results(
+                    GroupRecords { words, stride: self.stride, at: call.words.start },
+                    &mut overflows,
+                )?,
+                overflows,
+            ))
         };
         self.calls.iter().map(result).collect()
     }
@@ -179,18 +280,26 @@ impl CompiledAggCalls {
 
     /// Whether a record holds nothing.
     pub fn is_zero(&self, record: &[u64]) -> bool {
-        record[ROWS] == 0 && self.calls.iter().all(|call| call.function.is_zero(&record[call.words.clone()]))
+        record[ROWS] == 0
+            && self.calls.iter().all(|call| call.function.is_zero(&record[call.words.clone()]))
     }
 
     /// See [`IncrementalAggregate::compact`].
     pub fn compact(&mut self, words: &mut [u64], evicted: bool) {
         for call in &mut self.calls {
-            call.function.compact(GroupRecordsMut { words, stride: self.stride, at: call.words.start }, evicted);
+            call.function.compact(
+                GroupRecordsMut { words, stride: self.stride, at: call.words.start },
+                evicted,
+            );
         }
     }
 
     /// Bytes of memory held besides the records.
     pub fn memory_bytes(&self) -> usize {
-        self.calls.iter().map(|call| call.function.memory_bytes()).chain(self.sets.iter().map(ValueSets::memory_bytes)).sum()
+        self.calls
+            .iter()
+            .map(|call| call.function.memory_bytes())
+            .chain(self.sets.iter().map(ValueSets::memory_bytes))
+            .sum()
     }
 }

@@ -64,29 +64,37 @@ impl OrderedCounts {
 
     fn add_below(&mut self, value: &OrderedValue, weight: i64) -> Result<(i64, i64)> {
         match self {
-            OrderedCounts::Leaf(entries) => match entries.binary_search_by(|(other, _)| other.cmp(value)) {
-                Ok(at) => {
-                    let old = entries[at].1;
-                    entries[at].1 = old.checked_add(weight).ok_or_else(|| Error::internal("weight overflow"))?;
-                    if entries[at].1 == 0 {
-                        entries.remove(at);
+            OrderedCounts::Leaf(entries) => {
+                match entries.binary_search_by(|(other, _)| other.cmp(value)) {
+                    Ok(at) => {
+                        let old = entries[at].1;
+                        entries[at].1 = old
+                            .checked_add(weight)
+                            .ok_or_else(|| Error::internal("weight overflow"))?;
+                        if entries[at].1 == 0 {
+                            entries.remove(at);
+                        }
+                        Ok((old, old + weight))
                     }
-                    Ok((old, old + weight))
-                }
-                Err(at) => {
-                    if entries.len() == entries.capacity() {
-                        entries.reserve_exact(entries.len().clamp(1, 8));
+                    Err(at) => {
+                        if entries.len() == entries.capacity() {
+                            entries.reserve_exact(entries.len().clamp(1, 8));
+                        }
+                        entries.insert(at, (value.clone(), weight));
+                        Ok((0, weight))
                     }
-                    entries.insert(at, (value.clone(), weight));
-                    Ok((0, weight))
                 }
-            },
+            }
             OrderedCounts::Inner(children) => {
                 let at = child_of(children, value);
                 let child = &mut children[at];
                 let (old, new) = child.node.add_below(value, weight)?;
                 child.total = child.total.wrapping_add(new.max(0) - old.max(0));
-                child.most = if new < old && old == child.most { child.node.most() } else { child.most.max(new) };
+                child.most = if new < old && old == child.most {
+                    child.node.most()
+                } else {
+                    child.most.max(new)
+                };
                 if let Some(upper) = child.node.split() {
                     (child.total, child.most) = (child.node.total(), child.node.most());
                     children.insert(at + 1, upper);
@@ -114,7 +122,9 @@ impl OrderedCounts {
     /// The count of a value.
     pub fn get(&self, value: &OrderedValue) -> i64 {
         match self {
-            OrderedCounts::Leaf(entries) => entries.binary_search_by(|(other, _)| other.cmp(value)).map_or(0, |at| entries[at].1),
+            OrderedCounts::Leaf(entries) => entries
+                .binary_search_by(|(other, _)| other.cmp(value))
+                .map_or(0, |at| entries[at].1),
             OrderedCounts::Inner(children) => children[child_of(children, value)].node.get(value),
         }
     }
@@ -122,8 +132,12 @@ impl OrderedCounts {
     /// The sum of the positive counts.
     pub fn total(&self) -> i64 {
         match self {
-            OrderedCounts::Leaf(entries) => entries.iter().map(|entry| entry.1.max(0)).fold(0, i64::wrapping_add),
-            OrderedCounts::Inner(children) => children.iter().map(|child| child.total).fold(0, i64::wrapping_add),
+            OrderedCounts::Leaf(entries) => {
+                entries.iter().map(|entry| entry.1.max(0)).fold(0, i64::wrapping_add)
+            }
+            OrderedCounts::Inner(children) => {
+                children.iter().map(|child| child.total).fold(0, i64::wrapping_add)
+            }
         }
     }
 
@@ -131,16 +145,22 @@ impl OrderedCounts {
     fn most(&self) -> i64 {
         match self {
             OrderedCounts::Leaf(entries) => entries.iter().map(|entry| entry.1).fold(0, i64::max),
-            OrderedCounts::Inner(children) => children.iter().map(|child| child.most).fold(0, i64::max),
+            OrderedCounts::Inner(children) => {
+                children.iter().map(|child| child.most).fold(0, i64::max)
+            }
         }
     }
 
     /// The smallest or largest value whose count is at least `count`.
     fn outermost(&self, count: i64, is_largest: bool) -> Option<&OrderedValue> {
         match self {
-            OrderedCounts::Leaf(entries) => first_or_last(entries, is_largest, |entry| entry.1 >= count).map(|entry| &entry.0),
+            OrderedCounts::Leaf(entries) => {
+                first_or_last(entries, is_largest, |entry| entry.1 >= count).map(|entry| &entry.0)
+            }
             OrderedCounts::Inner(children) => {
-                first_or_last(children, is_largest, |child| child.most >= count)?.node.outermost(count, is_largest)
+                first_or_last(children, is_largest, |child| child.most >= count)?
+                    .node
+                    .outermost(count, is_largest)
             }
         }
     }
@@ -163,8 +183,12 @@ impl OrderedCounts {
             is_here
         };
         match self {
-            OrderedCounts::Leaf(entries) => entries.iter().find(|entry| holds(entry.1.max(0))).map(|entry| &entry.0),
-            OrderedCounts::Inner(children) => children.iter().find(|child| holds(child.total))?.node.nth(rank),
+            OrderedCounts::Leaf(entries) => {
+                entries.iter().find(|entry| holds(entry.1.max(0))).map(|entry| &entry.0)
+            }
+            OrderedCounts::Inner(children) => {
+                children.iter().find(|child| holds(child.total))?.node.nth(rank)
+            }
         }
     }
 
@@ -183,8 +207,12 @@ impl OrderedCounts {
     /// The sum of [`OrderedCounts::entry_bytes`].
     pub fn memory_bytes(&self) -> usize {
         match self {
-            OrderedCounts::Leaf(entries) => entries.iter().map(|entry| Self::entry_bytes(&entry.0)).sum(),
-            OrderedCounts::Inner(children) => children.iter().map(|child| child.node.memory_bytes()).sum(),
+            OrderedCounts::Leaf(entries) => {
+                entries.iter().map(|entry| Self::entry_bytes(&entry.0)).sum()
+            }
+            OrderedCounts::Inner(children) => {
+                children.iter().map(|child| child.node.memory_bytes()).sum()
+            }
         }
     }
 }
@@ -201,27 +229,49 @@ mod tests {
         for many in [1, 5, 200, 3000] {
             let (mut counts, mut model) = (OrderedCounts::default(), BTreeMap::<i128, i64>::new());
             for _ in 0..3000 {
-                let (value, weight) = (random.random_range(0..many), random.random_range(-2..=2i64));
+                let (value, weight) =
+                    (random.random_range(0..many), random.random_range(-2..=2i64));
                 if weight == 0 {
                     continue;
                 }
                 let old = model.get(&value).copied().unwrap_or(0);
-                assert_eq!(counts.add(&OrderedValue::Fixed(value), weight).unwrap(), (old, old + weight));
+                assert_eq!(
+                    counts.add(&OrderedValue::Fixed(value), weight).unwrap(),
+                    (old, old + weight)
+                );
                 model.insert(value, old + weight);
                 model.retain(|_, count| *count != 0);
                 assert_eq!(counts.get(&OrderedValue::Fixed(value)), old + weight);
                 assert_eq!(counts.is_empty(), model.is_empty());
-                let positive = || model.iter().filter(|(_, count)| **count > 0).map(|(value, _)| OrderedValue::Fixed(*value));
+                let positive = || {
+                    model
+                        .iter()
+                        .filter(|(_, count)| **count > 0)
+                        .map(|(value, _)| OrderedValue::Fixed(*value))
+                };
                 assert_eq!(counts.extreme(false).cloned(), positive().next());
                 assert_eq!(counts.extreme(true).cloned(), positive().next_back());
-                let all: Vec<i128> =
-                    model.iter().flat_map(|(value, count)| std::iter::repeat_n(*value, (*count).max(0) as usize)).collect();
+                let all: Vec<i128> = model
+                    .iter()
+                    .flat_map(|(value, count)| {
+                        std::iter::repeat_n(*value, (*count).max(0) as usize)
+                    })
+                    .collect();
                 let rank = random.random_range(0..=all.len());
                 assert_eq!(counts.total(), all.len() as i64);
-                assert_eq!(counts.nth(rank as i64).cloned(), all.get(rank).copied().map(OrderedValue::Fixed));
+                assert_eq!(
+                    counts.nth(rank as i64).cloned(),
+                    all.get(rank).copied().map(OrderedValue::Fixed)
+                );
                 let runs = || all.chunk_by(|a, b| a == b);
-                assert_eq!(counts.mode(true).cloned(), runs().max_by_key(|run| run.len()).map(|run| OrderedValue::Fixed(run[0])));
-                assert_eq!(counts.mode(false).cloned(), runs().rev().max_by_key(|run| run.len()).map(|run| OrderedValue::Fixed(run[0])));
+                assert_eq!(
+                    counts.mode(true).cloned(),
+                    runs().max_by_key(|run| run.len()).map(|run| OrderedValue::Fixed(run[0]))
+                );
+                assert_eq!(
+                    counts.mode(false).cloned(),
+                    runs().rev().max_by_key(|run| run.len()).map(|run| OrderedValue::Fixed(run[0]))
+                );
             }
         }
     }

@@ -39,7 +39,9 @@ impl DistinctCounts {
 
     fn find_or_insert(&mut self, group: u32, value: OrderedValue) -> usize {
         let (hash, entries) = (self.hasher.hash_one((group, &value)), &self.entries);
-        if let Some(at) = self.index.find(hash, |at| entries[*at as usize].group == group && entries[*at as usize].value == value) {
+        if let Some(at) = self.index.find(hash, |at| {
+            entries[*at as usize].group == group && entries[*at as usize].value == value
+        }) {
             return *at as usize;
         }
         self.heap_bytes += value.heap_bytes();
@@ -54,13 +56,20 @@ impl DistinctCounts {
             self.entries[at] = entry;
         }
         let (entries, hasher) = (&self.entries, &self.hasher);
-        self.index.insert_unique(hash, at as u32, |at| hasher.hash_one((entries[*at as usize].group, &entries[*at as usize].value)));
+        self.index.insert_unique(hash, at as u32, |at| {
+            hasher.hash_one((entries[*at as usize].group, &entries[*at as usize].value))
+        });
         at
     }
 
     /// Counts values, with one input for each count. Returns for each count and row +1 where the value appears, and -1 where it disappears.
     /// `is_stored`: they come from the table.
-    pub fn add(&mut self, values: &OrderedValues, inputs: &[AggRows<'_>], is_stored: bool) -> Result<Vec<Vec<i64>>> {
+    pub fn add(
+        &mut self,
+        values: &OrderedValues,
+        inputs: &[AggRows<'_>],
+        is_stored: bool,
+    ) -> Result<Vec<Vec<i64>>> {
         let rows = inputs[0].slots.len();
         let (mut found, mut has_overflowed) = (vec![usize::MAX; rows], false);
         let mut crossings = vec![vec![0; rows]; inputs.len()];
@@ -93,15 +102,25 @@ impl DistinctCounts {
     /// Calls `write` with the group, value and counts of each entry that differs from the table. Drops entries whose counts are zero.
     pub fn take_changes(&mut self, mut write: impl FnMut(u32, OrderedValue, &[i64])) {
         for at in std::mem::take(&mut self.changed) {
-            let (entry, counts) = (&mut self.entries[at as usize], &self.counts[at as usize * self.width..][..self.width]);
+            let (entry, counts) = (
+                &mut self.entries[at as usize],
+                &self.counts[at as usize * self.width..][..self.width],
+            );
             let is_there = counts.iter().any(|count| *count != 0);
             if is_there || entry.is_stored {
                 write(entry.group, entry.value.clone(), counts);
             }
             (entry.is_changed, entry.is_stored) = (false, is_there);
-            if !is_there && let Ok(place) = self.index.find_entry(self.hasher.hash_one((entry.group, &entry.value)), |other| *other == at) {
+            if !is_there
+                && let Ok(place) = self
+                    .index
+                    .find_entry(self.hasher.hash_one((entry.group, &entry.value)), |other| {
+                        *other == at
+                    })
+            {
                 place.remove();
-                self.heap_bytes -= std::mem::replace(&mut entry.value, OrderedValue::Fixed(0)).heap_bytes();
+                self.heap_bytes -=
+                    std::mem::replace(&mut entry.value, OrderedValue::Fixed(0)).heap_bytes();
                 self.per_group[entry.group as usize] -= 1;
                 self.free.push(at);
             }
@@ -116,8 +135,13 @@ impl DistinctCounts {
     /// Keeps the values of these groups, which get the numbers 0, 1, ... Only when nothing has changed since the last checkpoint.
     pub fn keep(&mut self, kept: &[u32]) {
         let numbers: HashMap<u32, u32> = kept.iter().copied().zip(0..).collect();
-        let DistinctCounts { entries, counts, .. } = std::mem::replace(self, DistinctCounts::new(self.width, self.is_append_only));
-        for (entry, counts) in entries.into_iter().zip(counts.chunks_exact(self.width)).filter(|(entry, _)| entry.is_stored) {
+        let DistinctCounts { entries, counts, .. } =
+            std::mem::replace(self, DistinctCounts::new(self.width, self.is_append_only));
+        for (entry, counts) in entries
+            .into_iter()
+            .zip(counts.chunks_exact(self.width))
+            .filter(|(entry, _)| entry.is_stored)
+        {
             if let Some(group) = numbers.get(&entry.group) {
                 let at = self.find_or_insert(*group, entry.value);
                 self.entries[at].is_stored = true;

@@ -29,7 +29,9 @@ use super::state::write::StateTable;
 use super::time::expiry::ExpiryRule;
 use super::{OpContext, Operator, OperatorStep, StateRows, row_errors};
 use crate::equality::not_distinct;
-use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions};
+use arrow::array::{
+    Array, ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions,
+};
 use arrow::compute::{and, filter};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use call::CompiledAggCalls;
@@ -109,9 +111,20 @@ pub struct HashAgg {
 
 impl HashAgg {
     /// An aggregate over chunks of schema `input`; `tables` finds the descriptors of its state.
-    pub fn new(node: &AggNode, input: &Schema, output: SchemaRef, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
-        let types: Vec<DataType> = node.group.iter().map(|c| input.field(*c).data_type().clone()).collect();
-        let calls = CompiledAggCalls::new(&node.calls, node.partial_input.as_deref().unwrap_or(input), node.append_only, tables)?;
+    pub fn new(
+        node: &AggNode,
+        input: &Schema,
+        output: SchemaRef,
+        tables: &dyn Fn(TableId) -> Result<TableDesc>,
+    ) -> Result<Self> {
+        let types: Vec<DataType> =
+            node.group.iter().map(|c| input.field(*c).data_type().clone()).collect();
+        let calls = CompiledAggCalls::new(
+            &node.calls,
+            node.partial_input.as_deref().unwrap_or(input),
+            node.append_only,
+            tables,
+        )?;
         let mut keys = KeyTable::new(&types, calls.stride - 1)?;
         if node.group.is_empty() {
             keys.record_mut(0)[FLAGS] = USED;
@@ -171,7 +184,11 @@ impl HashAgg {
         self.keys.find_or_insert(&columns, chunk.num_rows(), &mut slots)?;
         self.save_old_records(&slots);
         match self.is_final_phase {
-            true => self.calls.merge(self.keys.words_mut(), &slots, &chunk.batch().columns()[self.group.len()..])?,
+            true => self.calls.merge(
+                self.keys.words_mut(),
+                &slots,
+                &chunk.batch().columns()[self.group.len()..],
+            )?,
             false => self.calls.update(self.keys.words_mut(), &slots, chunk)?,
         }
         self.slots = slots;
@@ -189,7 +206,11 @@ impl HashAgg {
     }
 
     fn exists(&self, record: &[u64], old: bool) -> bool {
-        if self.is_global() { !old || record[FLAGS] & EMITTED != 0 } else { record[ROWS] as i64 > 0 }
+        if self.is_global() {
+            !old || record[FLAGS] & EMITTED != 0
+        } else {
+            record[ROWS] as i64 > 0
+        }
     }
 
     /// The changes of a range of dirty groups: all -old, then all +new.
@@ -207,7 +228,8 @@ impl HashAgg {
         let mut records = Vec::with_capacity(2 * n * stride);
         records.extend_from_slice(&self.old[from * stride..to * stride]);
         groups.iter().for_each(|slot| records.extend_from_slice(self.keys.record(*slot)));
-        let exists: Vec<bool> = records.chunks_exact(stride).enumerate().map(|(i, r)| self.exists(r, i < n)).collect();
+        let exists: Vec<bool> =
+            records.chunks_exact(stride).enumerate().map(|(i, r)| self.exists(r, i < n)).collect();
         let (columns, overflows) = self.calls.results(&records)?;
         let twice: Vec<u32> = groups.iter().chain(groups).copied().collect();
         let keys = self.keys.key_columns(&twice)?;
@@ -217,7 +239,9 @@ impl HashAgg {
             self.keys.record_mut(0)[FLAGS] |= EMITTED;
         }
         let columns = keys.into_iter().chain(columns);
-        let weights = |n: usize, olds: usize| -> Int64Array { (0..n).map(|i| if i < olds { -1 } else { 1 }).collect::<Vec<i64>>().into() };
+        let weights = |n: usize, olds: usize| -> Int64Array {
+            (0..n).map(|i| if i < olds { -1 } else { 1 }).collect::<Vec<i64>>().into()
+        };
         let (columns, weights) = match keep {
             None => (columns.collect::<Vec<_>>(), weights(2 * n, n)),
             Some(keep) => {
@@ -233,14 +257,24 @@ impl HashAgg {
     }
 
     /// A sum that overflows its type is NULL. The error is recorded when the overflow first occurs.
-    fn record_overflows(&self, keys: &[ArrayRef], overflows: &[Vec<usize>], exists: &[bool], cx: &mut OpContext) -> Result<()> {
+    fn record_overflows(
+        &self,
+        keys: &[ArrayRef],
+        overflows: &[Vec<usize>],
+        exists: &[bool],
+        cx: &mut OpContext,
+    ) -> Result<()> {
         let n = exists.len() / 2;
         for (call, over) in self.calls.texts().zip(overflows).filter(|(_, over)| !over.is_empty()) {
             for row in over.iter().filter(|r| **r >= n && exists[**r]) {
                 if !(exists[row - n] && over.contains(&(row - n))) {
                     let fields = self.schema.fields()[..keys.len()].to_vec();
                     let options = RecordBatchOptions::new().with_row_count(Some(2 * n));
-                    let batch = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), keys.to_vec(), &options)?;
+                    let batch = RecordBatch::try_new_with_options(
+                        Arc::new(Schema::new(fields)),
+                        keys.to_vec(),
+                        &options,
+                    )?;
                     row_errors::record_overflow(cx, call, &batch, *row);
                 }
             }
@@ -257,7 +291,8 @@ impl HashAgg {
         for sets in &mut self.calls.sets {
             cx.writes.extend(sets.checkpoint(&self.keys)?);
         }
-        let (mut written, mut deleted, mut dead) = (Vec::with_capacity(changed.len()), Vec::with_capacity(changed.len()), Vec::new());
+        let (mut written, mut deleted, mut dead) =
+            (Vec::with_capacity(changed.len()), Vec::with_capacity(changed.len()), Vec::new());
         let global = self.is_global();
         for slot in changed {
             let record = self.keys.record_mut(slot);
@@ -267,7 +302,9 @@ impl HashAgg {
                 written.push(slot);
                 deleted.push(empty);
             }
-            record[FLAGS] = flags & (EMITTED | u64::from(u32::MAX) << CHANGED_AT) | USED | if empty { 0 } else { PERSISTED };
+            record[FLAGS] = flags & (EMITTED | u64::from(u32::MAX) << CHANGED_AT)
+                | USED
+                | if empty { 0 } else { PERSISTED };
             if empty && self.calls.sets.iter().all(|sets| sets.is_empty(slot)) {
                 dead.push(slot);
             }
@@ -293,7 +330,9 @@ impl HashAgg {
         let mut slots = Vec::new();
         self.keys.find_or_insert(&columns[..n], batch.num_rows(), &mut slots)?;
         let emitted = if self.is_global() { EMITTED } else { 0 };
-        slots.iter().for_each(|slot| self.keys.record_mut(*slot)[FLAGS] = USED | PERSISTED | emitted);
+        slots
+            .iter()
+            .for_each(|slot| self.keys.record_mut(*slot)[FLAGS] = USED | PERSISTED | emitted);
         self.calls.merge(self.keys.words_mut(), &slots, &columns[n..])
     }
 
@@ -322,7 +361,8 @@ fn kept_rows(columns: &[ArrayRef], exists: &[bool], n: usize) -> Result<Option<B
         }
     }
     // Without calls (SELECT DISTINCT) only existence matters.
-    let unchanged = |i: usize| exists[i] && exists[n + i] && same.as_ref().is_none_or(|s| s.value(i));
+    let unchanged =
+        |i: usize| exists[i] && exists[n + i] && same.as_ref().is_none_or(|s| s.value(i));
     let keep: BooleanArray = (0..2 * n).map(|i| Some(exists[i] && !unchanged(i % n))).collect();
     Ok((keep.true_count() < 2 * n).then_some(keep))
 }
@@ -401,7 +441,11 @@ impl Operator for HashAgg {
         if self.phase == AggPhase::Loading {
             self.resident &= rows.last || rows.keys.is_none();
         }
-        if rows.table == self.table.desc.id { self.load_groups(&rows.rows) } else { self.load_values(&rows) }
+        if rows.table == self.table.desc.id {
+            self.load_groups(&rows.rows)
+        } else {
+            self.load_values(&rows)
+        }
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
@@ -412,7 +456,11 @@ impl Operator for HashAgg {
             return Err(Error::internal("a barrier arrived before the previous one was processed"));
         }
         // Intermediate results would only be retracted again.
-        if cx.is_backfilling && !barrier.writes_state() && cx.watermarks.is_empty() && self.closer.is_none() {
+        if cx.is_backfilling
+            && !barrier.writes_state()
+            && cx.watermarks.is_empty()
+            && self.closer.is_none()
+        {
             return Ok(());
         }
         if self.is_global() && self.keys.record(0)[FLAGS] & EMITTED == 0 {

@@ -26,7 +26,13 @@ struct OrderedGroups {
 }
 
 impl OrderedGroups {
-    fn add(&mut self, group: usize, value: OrderedValue, weight: i64, is_stored: bool) -> Result<()> {
+    fn add(
+        &mut self,
+        group: usize,
+        value: OrderedValue,
+        weight: i64,
+        is_stored: bool,
+    ) -> Result<()> {
         if weight == 0 {
             return Ok(());
         }
@@ -63,19 +69,47 @@ static NO_VALUES: OrderedCounts = OrderedCounts::Leaf(Vec::new());
 
 impl ValueSets {
     /// Empty sets in order, with one count for each value.
-    pub fn ordered(desc: TableDesc, argument: usize, of: &DataType, filter: Option<usize>) -> Result<Self> {
+    pub fn ordered(
+        desc: TableDesc,
+        argument: usize,
+        of: &DataType,
+        filter: Option<usize>,
+    ) -> Result<Self> {
         let (table, codec) = (StateTable::new(desc)?, ValueCodec::new(of.clone())?);
-        Ok(ValueSets { table, argument, filters: vec![filter], codec, counts: ValueCounts::Ordered(OrderedGroups::default()) })
+        Ok(ValueSets {
+            table,
+            argument,
+            filters: vec![filter],
+            codec,
+            counts: ValueCounts::Ordered(OrderedGroups::default()),
+        })
     }
 
     /// Empty sets for DISTINCT.
-    pub fn hashed(desc: TableDesc, argument: usize, of: &DataType, filters: Vec<Option<usize>>, is_append_only: bool) -> Result<Self> {
+    pub fn hashed(
+        desc: TableDesc,
+        argument: usize,
+        of: &DataType,
+        filters: Vec<Option<usize>>,
+        is_append_only: bool,
+    ) -> Result<Self> {
         let counts = ValueCounts::Hashed(DistinctCounts::new(filters.len(), is_append_only));
-        Ok(ValueSets { table: StateTable::new(desc)?, argument, filters, codec: ValueCodec::new(of.clone())?, counts })
+        Ok(ValueSets {
+            table: StateTable::new(desc)?,
+            argument,
+            filters,
+            codec: ValueCodec::new(of.clone())?,
+            counts,
+        })
     }
 
     /// Counts values, with one input for each filter; see [`DistinctCounts::add`]. Sets in order return nothing.
-    pub fn add(&mut self, column: &ArrayRef, inputs: &[AggRows<'_>], is_stored: bool) -> Result<Vec<Vec<i64>>> {
+    pub fn add(
+        &mut self,
+        column: &ArrayRef,
+        inputs: &[AggRows<'_>],
+        is_stored: bool,
+    ) -> Result<Vec<Vec<i64>>> {
         let values = self.codec.values(column)?;
         match &mut self.counts {
             ValueCounts::Hashed(counts) => counts.add(&values, inputs, is_stored),
@@ -100,7 +134,9 @@ impl ValueSets {
     /// Whether the group has no values. Only right after a checkpoint.
     pub fn is_empty(&self, group: u32) -> bool {
         match &self.counts {
-            ValueCounts::Ordered(ordered) => ordered.groups.get(group as usize).is_none_or(OrderedCounts::is_empty),
+            ValueCounts::Ordered(ordered) => {
+                ordered.groups.get(group as usize).is_none_or(OrderedCounts::is_empty)
+            }
             ValueCounts::Hashed(counts) => counts.is_empty(group),
         }
     }
@@ -128,7 +164,9 @@ impl ValueSets {
         }
         let mut columns: Vec<ArrayRef> = keys.key_columns(&groups)?;
         columns.push(self.codec.column(values.iter())?);
-        columns.extend(weights.into_iter().map(|column| Arc::new(Int64Array::from(column)) as ArrayRef));
+        columns.extend(
+            weights.into_iter().map(|column| Arc::new(Int64Array::from(column)) as ArrayRef),
+        );
         self.table.write(columns, &deleted)
     }
 
@@ -137,7 +175,9 @@ impl ValueSets {
         match &mut self.counts {
             ValueCounts::Hashed(counts) => counts.keep(kept),
             ValueCounts::Ordered(ordered) => {
-                let take = |slot: &u32| ordered.groups.get_mut(*slot as usize).map(std::mem::take).unwrap_or_default();
+                let take = |slot: &u32| {
+                    ordered.groups.get_mut(*slot as usize).map(std::mem::take).unwrap_or_default()
+                };
                 let groups: Vec<OrderedCounts> = kept.iter().map(take).collect();
                 let bytes = groups.iter().map(OrderedCounts::memory_bytes).sum();
                 *ordered = OrderedGroups { groups, bytes, changed: HashMap::default() };
@@ -148,7 +188,9 @@ impl ValueSets {
     /// Bytes of memory held, roughly.
     pub fn memory_bytes(&self) -> usize {
         match &self.counts {
-            ValueCounts::Ordered(ordered) => ordered.groups.capacity() * size_of::<OrderedCounts>() + ordered.bytes,
+            ValueCounts::Ordered(ordered) => {
+                ordered.groups.capacity() * size_of::<OrderedCounts>() + ordered.bytes
+            }
             ValueCounts::Hashed(counts) => counts.memory_bytes(),
         }
     }

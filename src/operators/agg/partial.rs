@@ -36,9 +36,13 @@ pub struct PartialAgg {
 impl PartialAgg {
     /// From chunks of schema `input` to state rows of schema `output`.
     pub fn new(node: &PartialAggNode, input: &Schema, output: &SchemaRef) -> Result<Self> {
-        let calls = CompiledAggCalls::new(&node.calls, input, false, &|_| Err(Error::internal("a partial aggregate keeps no values")))?;
-        let types: Vec<DataType> = node.group.iter().map(|column| input.field(*column).data_type().clone()).collect();
-        let (keys, schema) = (KeyTable::new(&types, calls.stride - 1)?, row_errors::nullable(output));
+        let calls = CompiledAggCalls::new(&node.calls, input, false, &|_| {
+            Err(Error::internal("a partial aggregate keeps no values"))
+        })?;
+        let types: Vec<DataType> =
+            node.group.iter().map(|column| input.field(*column).data_type().clone()).collect();
+        let (keys, schema) =
+            (KeyTable::new(&types, calls.stride - 1)?, row_errors::nullable(output));
         Ok(PartialAgg {
             group: node.group.clone(),
             keys,
@@ -52,9 +56,16 @@ impl PartialAgg {
     }
 
     fn emit(&mut self, groups: Vec<ArrayRef>, state: Vec<ArrayRef>) -> Result<()> {
-        let all = Chunk::append_only(RecordBatch::try_new(self.schema.clone(), [groups, state].concat())?);
+        let all = Chunk::append_only(RecordBatch::try_new(
+            self.schema.clone(),
+            [groups, state].concat(),
+        )?);
         let rows = all.num_rows();
-        self.output.extend((0..rows).step_by(MAX_GROUPS).map(|start| all.slice(start, MAX_GROUPS.min(rows - start))));
+        self.output.extend(
+            (0..rows)
+                .step_by(MAX_GROUPS)
+                .map(|start| all.slice(start, MAX_GROUPS.min(rows - start))),
+        );
         self.calls.compact(&mut [], true);
         Ok(())
     }
@@ -72,7 +83,10 @@ impl PartialAgg {
 
 impl Operator for PartialAgg {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
-        let (rows, groups) = (chunk.num_rows(), self.group.iter().map(|column| chunk.column(*column).clone()).collect::<Vec<_>>());
+        let (rows, groups) = (
+            chunk.num_rows(),
+            self.group.iter().map(|column| chunk.column(*column).clone()).collect::<Vec<_>>(),
+        );
         if self.bypassed > 0 && rows > 0 {
             self.bypassed = self.bypassed.saturating_sub(rows);
             let mut words = vec![0; rows * self.calls.stride];

@@ -65,9 +65,15 @@ impl AggRows<'_> {
     pub fn each(&self, mut f: impl FnMut(usize, usize, i64)) {
         match (self.select, self.weights) {
             (None, None) => self.slots.iter().enumerate().for_each(|(i, s)| f(i, *s as usize, 1)),
-            (None, Some(w)) => self.slots.iter().zip(w).enumerate().for_each(|(i, (s, w))| f(i, *s as usize, *w)),
-            (Some(select), None) => select.set_indices().for_each(|i| f(i, self.slots[i] as usize, 1)),
-            (Some(select), Some(w)) => select.set_indices().for_each(|i| f(i, self.slots[i] as usize, w[i])),
+            (None, Some(w)) => {
+                self.slots.iter().zip(w).enumerate().for_each(|(i, (s, w))| f(i, *s as usize, *w))
+            }
+            (Some(select), None) => {
+                select.set_indices().for_each(|i| f(i, self.slots[i] as usize, 1))
+            }
+            (Some(select), Some(w)) => {
+                select.set_indices().for_each(|i| f(i, self.slots[i] as usize, w[i]))
+            }
         }
     }
 }
@@ -112,7 +118,10 @@ impl ByteArena {
     /// Keeps a value, and returns the word that refers to it.
     pub fn put(&mut self, value: &[u8]) -> Result<u64> {
         if value.len() >= 1 << LENGTH_BITS {
-            return Err(Error::user(SqlState::LIMIT_EXCEEDED, "a value of min or max is larger than 64 MiB"));
+            return Err(Error::user(
+                SqlState::LIMIT_EXCEEDED,
+                "a value of min or max is larger than 64 MiB",
+            ));
         }
         Ok(self.append(value))
     }

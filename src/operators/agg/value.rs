@@ -21,12 +21,18 @@ pub enum OrderedValue {
 impl OrderedValue {
     /// The value of a column of doubles.
     pub fn of_double(value: f64) -> Self {
-        OrderedValue::Fixed(flip64(if value.is_nan() { f64::NAN } else { value + 0.0 }.to_bits() as i64).into())
+        OrderedValue::Fixed(
+            flip64(if value.is_nan() { f64::NAN } else { value + 0.0 }.to_bits() as i64).into(),
+        )
     }
 
     /// The inverse of [`OrderedValue::of_double`].
     pub fn as_double(&self) -> Option<f64> {
-        if let OrderedValue::Fixed(value) = self { Some(f64::from_bits(flip64(*value as i64) as u64)) } else { None }
+        if let OrderedValue::Fixed(value) = self {
+            Some(f64::from_bits(flip64(*value as i64) as u64))
+        } else {
+            None
+        }
     }
 
     /// Bytes that it holds on the heap.
@@ -61,7 +67,10 @@ impl OrderedValues {
 fn is_fixed(data_type: &DataType) -> bool {
     match data_type {
         DataType::Boolean | DataType::Decimal128(_, _) => true,
-        DataType::Float16 | DataType::Interval(_) | DataType::Decimal32(_, _) | DataType::Decimal64(_, _) => false,
+        DataType::Float16
+        | DataType::Interval(_)
+        | DataType::Decimal32(_, _)
+        | DataType::Decimal64(_, _) => false,
         other => other.primitive_width().is_some_and(|w| w <= 8),
     }
 }
@@ -78,8 +87,12 @@ fn flip32(bits: i32) -> i32 {
 impl ValueCodec {
     pub fn new(data_type: DataType) -> Result<Self> {
         // A NULL element of an array is greater than any value, as in keys.
-        let field = SortField::new_with_options(data_type.clone(), arrow::compute::SortOptions::default().nulls_last());
-        let converter = if is_fixed(&data_type) { None } else { Some(RowConverter::new(vec![field])?) };
+        let field = SortField::new_with_options(
+            data_type.clone(),
+            arrow::compute::SortOptions::default().nulls_last(),
+        );
+        let converter =
+            if is_fixed(&data_type) { None } else { Some(RowConverter::new(vec![field])?) };
         Ok(ValueCodec { data_type, converter })
     }
 
@@ -91,7 +104,9 @@ impl ValueCodec {
     /// All values of a column.
     pub fn values(&self, column: &ArrayRef) -> Result<OrderedValues> {
         match &self.converter {
-            Some(converter) => Ok(OrderedValues::Bytes(converter.convert_columns(std::slice::from_ref(column))?)),
+            Some(converter) => {
+                Ok(OrderedValues::Bytes(converter.convert_columns(std::slice::from_ref(column))?))
+            }
             None => Ok(OrderedValues::Fixed(self.fixed(column))),
         }
     }
@@ -99,17 +114,30 @@ impl ValueCodec {
     fn fixed(&self, column: &ArrayRef) -> Vec<i128> {
         let data = column.to_data();
         fn typed<T: ArrowNativeType>(data: &ArrayData, f: impl Fn(T) -> i128) -> Vec<i128> {
-            data.buffers()[0].typed_data::<T>()[data.offset()..data.offset() + data.len()].iter().map(|v| f(*v)).collect()
+            data.buffers()[0].typed_data::<T>()[data.offset()..data.offset() + data.len()]
+                .iter()
+                .map(|v| f(*v))
+                .collect()
         }
         match &self.data_type {
             DataType::Boolean => column.as_boolean().values().iter().map(i128::from).collect(),
             DataType::Float64 => {
                 let canonical = |v: &f64| if v.is_nan() { f64::NAN } else { v + 0.0 };
-                column.as_primitive::<Float64Type>().values().iter().map(|v| flip64(canonical(v).to_bits() as i64).into()).collect()
+                column
+                    .as_primitive::<Float64Type>()
+                    .values()
+                    .iter()
+                    .map(|v| flip64(canonical(v).to_bits() as i64).into())
+                    .collect()
             }
             DataType::Float32 => {
                 let canonical = |v: &f32| if v.is_nan() { f32::NAN } else { v + 0.0 };
-                column.as_primitive::<Float32Type>().values().iter().map(|v| flip32(canonical(v).to_bits() as i32).into()).collect()
+                column
+                    .as_primitive::<Float32Type>()
+                    .values()
+                    .iter()
+                    .map(|v| flip32(canonical(v).to_bits() as i32).into())
+                    .collect()
             }
             DataType::Decimal128(_, _) => typed::<i128>(&data, |v| v),
             DataType::UInt8 => typed::<u8>(&data, i128::from),
@@ -133,21 +161,40 @@ impl ValueCodec {
                 let bits = BooleanBuffer::collect_bool(len, |i| values[i] != 0);
                 return Ok(Arc::new(BooleanArray::new(bits, nulls)));
             }
-            DataType::Float64 => Buffer::from_vec(values.into_iter().map(|v| flip64(v as i64)).collect::<Vec<_>>()),
-            DataType::Float32 => Buffer::from_vec(values.into_iter().map(|v| flip32(v as i32)).collect::<Vec<_>>()),
+            DataType::Float64 => {
+                Buffer::from_vec(values.into_iter().map(|v| flip64(v as i64)).collect::<Vec<_>>())
+            }
+            DataType::Float32 => {
+                Buffer::from_vec(values.into_iter().map(|v| flip32(v as i32)).collect::<Vec<_>>())
+            }
             DataType::Decimal128(_, _) => Buffer::from_vec(values),
             other => match other.primitive_width() {
-                Some(1) => Buffer::from_vec(values.into_iter().map(|v| v as u8).collect::<Vec<_>>()),
-                Some(2) => Buffer::from_vec(values.into_iter().map(|v| v as u16).collect::<Vec<_>>()),
-                Some(4) => Buffer::from_vec(values.into_iter().map(|v| v as u32).collect::<Vec<_>>()),
+                Some(1) => {
+                    Buffer::from_vec(values.into_iter().map(|v| v as u8).collect::<Vec<_>>())
+                }
+                Some(2) => {
+                    Buffer::from_vec(values.into_iter().map(|v| v as u16).collect::<Vec<_>>())
+                }
+                Some(4) => {
+                    Buffer::from_vec(values.into_iter().map(|v| v as u32).collect::<Vec<_>>())
+                }
                 _ => Buffer::from_vec(values.into_iter().map(|v| v as u64).collect::<Vec<_>>()),
             },
         };
-        Ok(make_array(ArrayData::builder(self.data_type.clone()).len(len).add_buffer(buffer).nulls(nulls).build()?))
+        Ok(make_array(
+            ArrayData::builder(self.data_type.clone())
+                .len(len)
+                .add_buffer(buffer)
+                .nulls(nulls)
+                .build()?,
+        ))
     }
 
     /// A column of byte values; `None` gives NULL.
-    pub fn bytes_column<'a>(&self, values: impl Iterator<Item = Option<&'a [u8]>>) -> Result<ArrayRef> {
+    pub fn bytes_column<'a>(
+        &self,
+        values: impl Iterator<Item = Option<&'a [u8]>>,
+    ) -> Result<ArrayRef> {
         let Some(converter) = &self.converter else {
             return Err(eddyline_types::Error::internal("a fixed type has no bytes"));
         };
@@ -166,7 +213,10 @@ impl ValueCodec {
     }
 
     /// A column of values.
-    pub fn column<'a>(&self, values: impl ExactSizeIterator<Item = &'a OrderedValue>) -> Result<ArrayRef> {
+    pub fn column<'a>(
+        &self,
+        values: impl ExactSizeIterator<Item = &'a OrderedValue>,
+    ) -> Result<ArrayRef> {
         if self.converter.is_some() {
             return self.bytes_column(values.map(|v| match v {
                 OrderedValue::Bytes(bytes) => Some(bytes.as_ref()),
@@ -189,7 +239,15 @@ mod tests {
     #[test]
     fn values_keep_order_and_come_back() {
         let columns: Vec<ArrayRef> = vec![
-            Arc::new(Float64Array::from(vec![f64::NEG_INFINITY, -1.5, 0.0, 1e-300, 7.0, f64::INFINITY, f64::NAN])),
+            Arc::new(Float64Array::from(vec![
+                f64::NEG_INFINITY,
+                -1.5,
+                0.0,
+                1e-300,
+                7.0,
+                f64::INFINITY,
+                f64::NAN,
+            ])),
             Arc::new(Int32Array::from(vec![i32::MIN, -1, 0, 5])),
             Arc::new(UInt64Array::from(vec![0, 1 << 63, u64::MAX])),
             Arc::new(StringArray::from(vec!["", "a", "ab", "b"])),

@@ -58,17 +58,28 @@ impl WindowCloser {
 
     /// A group with a NULL time is dropped too, but belongs to no window and is not emitted.
     fn has_passed(&self, groups: &[ArrayRef]) -> Result<Vec<bool>> {
-        Ok(integers(&groups[self.column])?.iter().map(|time| time.is_none_or(|time| time < self.bound)).collect())
+        Ok(integers(&groups[self.column])?
+            .iter()
+            .map(|time| time.is_none_or(|time| time < self.bound))
+            .collect())
     }
 }
 
 impl HashAgg {
     /// The groups in memory that a test over their key columns selects.
     fn groups_where(&self, test: impl Fn(&[ArrayRef]) -> Result<Vec<bool>>) -> Result<Vec<u32>> {
-        let used: Vec<u32> = (0..self.keys.slots() as u32).filter(|slot| self.keys.record(*slot)[FLAGS] & USED != 0).collect();
+        let used: Vec<u32> = (0..self.keys.slots() as u32)
+            .filter(|slot| self.keys.record(*slot)[FLAGS] & USED != 0)
+            .collect();
         let mut found = Vec::new();
         for slots in used.chunks(PAGE_GROUPS) {
-            found.extend(slots.iter().zip(test(&self.keys.key_columns(slots)?)?).filter(|(_, is_found)| *is_found).map(|(slot, _)| *slot));
+            found.extend(
+                slots
+                    .iter()
+                    .zip(test(&self.keys.key_columns(slots)?)?)
+                    .filter(|(_, is_found)| *is_found)
+                    .map(|(slot, _)| *slot),
+            );
         }
         Ok(found)
     }
@@ -89,7 +100,9 @@ impl HashAgg {
         if rule.table() != self.table.desc.id {
             return Ok(false);
         }
-        let expired = self.groups_where(|groups| rule.select(groups[0].len(), true, &|column| Ok(groups[column].clone())))?;
+        let expired = self.groups_where(|groups| {
+            rule.select(groups[0].len(), true, &|column| Ok(groups[column].clone()))
+        })?;
         if self.keeps_values() {
             self.expired = expired;
             return Ok(false);
@@ -101,7 +114,9 @@ impl HashAgg {
     pub(super) fn forget_expired(&mut self) {
         let expired = std::mem::take(&mut self.expired);
         if !expired.is_empty() {
-            let is_kept = |slot: &u32| self.keys.record(*slot)[FLAGS] & USED != 0 && expired.binary_search(slot).is_err();
+            let is_kept = |slot: &u32| {
+                self.keys.record(*slot)[FLAGS] & USED != 0 && expired.binary_search(slot).is_err()
+            };
             self.keep(&(0..self.keys.slots() as u32).filter(is_kept).collect::<Vec<_>>());
         }
     }
@@ -112,39 +127,62 @@ impl HashAgg {
     }
 
     /// The rows of groups, as if they were new.
-    fn finals(&mut self, slots: &[u32], column: usize, cx: &mut OpContext) -> Result<Option<Chunk>> {
+    fn finals(
+        &mut self,
+        slots: &[u32],
+        column: usize,
+        cx: &mut OpContext,
+    ) -> Result<Option<Chunk>> {
         (self.dirty, self.old) = (slots.to_vec(), vec![0; slots.len() * self.keys.stride()]);
         let rows = self.emit(0, slots.len(), cx)?;
         self.dirty.clear();
         let Some(rows) = rows else { return Ok(None) };
-        let rows = filter_record_batch(rows.batch(), &arrow::compute::is_not_null(rows.column(column))?)?;
+        let rows =
+            filter_record_batch(rows.batch(), &arrow::compute::is_not_null(rows.column(column))?)?;
         cx.is_changed = true;
         Ok(Some(Chunk::append_only(rows)).filter(|rows| !rows.is_empty()))
     }
 
     /// Emits and deletes the closed groups of a page that are not resident.
-    fn close_page(&mut self, closer: &mut WindowCloser, page: &StateRows, cx: &mut OpContext) -> Result<Option<Chunk>> {
+    fn close_page(
+        &mut self,
+        closer: &mut WindowCloser,
+        page: &StateRows,
+        cx: &mut OpContext,
+    ) -> Result<Option<Chunk>> {
         let keys = page.keys.as_ref().ok_or_else(|| Error::internal("a page came without keys"))?;
         closer.scan = (!page.last).then(|| keys.iter().next_back().flatten().map(<[u8]>::to_vec));
-        let (passed, width) = (BooleanArray::from(closer.has_passed(page.rows.columns())?), self.group.len());
-        let (rows, keys, mut slots) = (filter_record_batch(&page.rows, &passed)?, filter(keys, &passed)?, Vec::new());
+        let (passed, width) =
+            (BooleanArray::from(closer.has_passed(page.rows.columns())?), self.group.len());
+        let (rows, keys, mut slots) =
+            (filter_record_batch(&page.rows, &passed)?, filter(keys, &passed)?, Vec::new());
         self.keys.find_or_insert(&rows.columns()[..width], rows.num_rows(), &mut slots)?;
         let is_unknown = |slot: &u32| self.keys.record(*slot)[FLAGS] & USED == 0;
         let unknown: BooleanArray = slots.iter().map(|slot| Some(is_unknown(slot))).collect();
         slots.retain(is_unknown);
-        let (rows, keys) = (filter_record_batch(&rows, &unknown)?, filter(&keys, &unknown)?.as_binary().clone());
+        let (rows, keys) =
+            (filter_record_batch(&rows, &unknown)?, filter(&keys, &unknown)?.as_binary().clone());
         self.calls.merge(self.keys.words_mut(), &slots, &rows.columns()[width..])?;
         let output = self.finals(&slots, closer.column, cx)?;
         for slot in &slots {
             self.keys.record_mut(*slot)[FLAGS..].fill(0);
             self.keys.remove(*slot);
         }
-        cx.writes.push(TableWrite { table: self.table.desc.id, keys, rows, tombstones: Some(vec![true; slots.len()].into()) });
+        cx.writes.push(TableWrite {
+            table: self.table.desc.id,
+            keys,
+            rows,
+            tombstones: Some(vec![true; slots.len()].into()),
+        });
         Ok(output)
     }
 
     /// The next step of closing the windows that the watermark has passed; `None` when all are.
-    pub(super) fn close(&mut self, closer: &mut WindowCloser, cx: &mut OpContext) -> Result<Option<OperatorStep>> {
+    pub(super) fn close(
+        &mut self,
+        closer: &mut WindowCloser,
+        cx: &mut OpContext,
+    ) -> Result<Option<OperatorStep>> {
         if std::mem::take(&mut closer.is_due) {
             closer.due = self.groups_where(|groups| closer.has_passed(groups))?;
             closer.due.retain(|slot| self.keys.record(*slot)[ROWS] != 0);
@@ -158,7 +196,13 @@ impl HashAgg {
         } else if let Some(page) = closer.page.take() {
             self.close_page(closer, &page, cx)?
         } else {
-            let read = |position| OperatorStep::Need(vec![StateRequest::Read { table: self.table.desc.id, position, limit: PAGE_GROUPS }]);
+            let read = |position| {
+                OperatorStep::Need(vec![StateRequest::Read {
+                    table: self.table.desc.id,
+                    position,
+                    limit: PAGE_GROUPS,
+                }])
+            };
             return Ok(closer.scan.clone().map(read));
         };
         Ok(Some(output.map_or(OperatorStep::Again, OperatorStep::Emit)))

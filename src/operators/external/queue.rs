@@ -68,7 +68,8 @@ impl CallQueue {
     /// Removes calls that the task has not taken yet, and returns their digests. They get no answer.
     pub(super) fn withdraw(&self, is_obsolete: impl Fn(&CallDigest) -> bool) -> Vec<CallDigest> {
         let mut shared = self.shared();
-        let withdrawn = Vec::from_iter(shared.wanted.iter().map(|call| call.digest).filter(&is_obsolete));
+        let withdrawn =
+            Vec::from_iter(shared.wanted.iter().map(|call| call.digest).filter(&is_obsolete));
         shared.wanted.retain(|call| !is_obsolete(&call.digest));
         shared.answered += withdrawn.len() as i64;
         withdrawn

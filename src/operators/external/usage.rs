@@ -21,7 +21,11 @@ pub struct BudgetUsage {
 impl BudgetUsage {
     /// Nothing, if that period is a later one. A clock that is set back renews no budget.
     pub fn in_period(self, period_start_ms: u64) -> Self {
-        if period_start_ms > self.period_start_ms { BudgetUsage { period_start_ms, ..BudgetUsage::default() } } else { self }
+        if period_start_ms > self.period_start_ms {
+            BudgetUsage { period_start_ms, ..BudgetUsage::default() }
+        } else {
+            self
+        }
     }
 }
 
@@ -42,19 +46,30 @@ impl UsageTable {
     }
 
     pub fn request(&self) -> Result<StateRequest> {
-        Ok(StateRequest::Get { table: self.table.desc.id, keys: self.table.codec.encode(&[numbers([0])], 1)? })
+        Ok(StateRequest::Get {
+            table: self.table.desc.id,
+            keys: self.table.codec.encode(&[numbers([0])], 1)?,
+        })
     }
 
     pub fn load(&mut self, rows: &RecordBatch, queue: &CallQueue) {
-        let [period_start_ms, requests, tokens] =
-            [1, 2, 3].map(|at| rows.column(at).as_primitive::<Int64Type>().values().first().map_or(0, |number| *number as u64));
+        let [period_start_ms, requests, tokens] = [1, 2, 3].map(|at| {
+            rows.column(at)
+                .as_primitive::<Int64Type>()
+                .values()
+                .first()
+                .map_or(0, |number| *number as u64)
+        });
         queue.restore_usage(*self.stored.insert(BudgetUsage { period_start_ms, requests, tokens }));
     }
 
     pub fn save(&mut self, usage: BudgetUsage, cx: &mut OpContext) -> Result<()> {
-        let Some(stored) = self.stored.as_mut().filter(|stored| **stored != usage) else { return Ok(()) };
+        let Some(stored) = self.stored.as_mut().filter(|stored| **stored != usage) else {
+            return Ok(());
+        };
         (*stored, cx.is_changed) = (usage, true);
-        let columns = [0, usage.period_start_ms, usage.requests, usage.tokens].map(|number| numbers([number as i64]));
+        let columns = [0, usage.period_start_ms, usage.requests, usage.tokens]
+            .map(|number| numbers([number as i64]));
         cx.writes.extend(self.table.write(columns.into(), &[false])?);
         Ok(())
     }

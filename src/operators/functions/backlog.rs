@@ -37,9 +37,18 @@ pub(super) struct BacklogPage {
 impl Backlog {
     pub fn new(desc: TableDesc, input: SchemaRef, vnodes: Range<vnode::VNode>) -> Result<Self> {
         let candidates = 16 * vnode::VNODE_COUNT;
-        let slot = vnode::of_columns(&[numbers(0..candidates as i64)], candidates)?.iter().position(|vnode| vnodes.contains(vnode));
+        let slot = vnode::of_columns(&[numbers(0..candidates as i64)], candidates)?
+            .iter()
+            .position(|vnode| vnodes.contains(vnode));
         let slot = slot.ok_or_else(|| Error::internal("a shard has no vnode"))? as i64;
-        Ok(Backlog { table: StateTable::new(desc)?, input, slot, has_rows: false, position: None, carried: Vec::new() })
+        Ok(Backlog {
+            table: StateTable::new(desc)?,
+            input,
+            slot,
+            has_rows: false,
+            position: None,
+            carried: Vec::new(),
+        })
     }
 
     pub fn table(&self) -> TableId {
@@ -52,12 +61,19 @@ impl Backlog {
         let rows = 0..all.num_rows();
         let mut columns = all.batch().columns().to_vec();
         columns.extend([self.slot, epoch].map(|value| numbers(rows.clone().map(|_| value))));
-        columns.extend([numbers(0..rows.len() as i64), numbers(rows.clone().map(|row| all.weight(row)))]);
+        columns.extend([
+            numbers(0..rows.len() as i64),
+            numbers(rows.clone().map(|row| all.weight(row))),
+        ]);
         self.table.write(columns, &vec![false; rows.len()])
     }
 
     pub fn read(&self) -> StateRequest {
-        StateRequest::Read { table: self.table(), position: self.position.clone(), limit: PAGE_ROWS }
+        StateRequest::Read {
+            table: self.table(),
+            position: self.position.clone(),
+            limit: PAGE_ROWS,
+        }
     }
 
     /// Takes the answer to [`Backlog::read`]. `None`: the page goes on. `cuts_anywhere`: the rows are only insertions.
@@ -72,14 +88,24 @@ impl Backlog {
         self.position = (!read.last).then(|| keys.value(rows - 1).to_vec());
         self.carried.push(read.rows.slice(0, rows));
         end.map(|_| {
-            Ok(BacklogPage { rows: concat_batches(read.rows.schema_ref(), &std::mem::take(&mut self.carried))?, is_last: read.last })
+            Ok(BacklogPage {
+                rows: concat_batches(read.rows.schema_ref(), &std::mem::take(&mut self.carried))?,
+                is_last: read.last,
+            })
         })
         .transpose()
     }
 
     pub fn changes(&self, page: &BacklogPage) -> Result<Chunk> {
-        let (columns, options) = (page.rows.columns(), RecordBatchOptions::new().with_row_count(Some(page.rows.num_rows())));
-        let batch = RecordBatch::try_new_with_options(self.input.clone(), columns[..self.input.fields().len()].to_vec(), &options)?;
+        let (columns, options) = (
+            page.rows.columns(),
+            RecordBatchOptions::new().with_row_count(Some(page.rows.num_rows())),
+        );
+        let batch = RecordBatch::try_new_with_options(
+            self.input.clone(),
+            columns[..self.input.fields().len()].to_vec(),
+            &options,
+        )?;
         Chunk::new(batch, columns[columns.len() - 1].as_primitive().clone())
     }
 

@@ -85,7 +85,11 @@ impl FunctionChannel {
     }
 
     /// The generation after `known`, with its request unless that was withdrawn.
-    pub fn poll_request(&self, known: u64, cx: &mut Context<'_>) -> Poll<(u64, Option<FunctionRequest>)> {
+    pub fn poll_request(
+        &self,
+        known: u64,
+        cx: &mut Context<'_>,
+    ) -> Poll<(u64, Option<FunctionRequest>)> {
         let mut state = self.state();
         if state.generation != known {
             return Poll::Ready((state.generation, state.request.take()));
@@ -107,7 +111,10 @@ impl FunctionChannel {
     /// Lets barriers pass an open request.
     pub fn stall(&self, generation: u64, reason: String, now_ms: u64) {
         let mut state = self.state();
-        state.stall = Some(FunctionStall { reason, since_ms: state.stall.as_ref().map_or(now_ms, |stall| stall.since_ms) });
+        state.stall = Some(FunctionStall {
+            reason,
+            since_ms: state.stall.as_ref().map_or(now_ms, |stall| stall.since_ms),
+        });
         state.is_stalled |= state.generation == generation;
         state.operator.take().into_iter().for_each(Waker::wake);
     }

@@ -66,19 +66,36 @@ pub struct FunctionCallOperator {
 }
 
 impl FunctionCallOperator {
-    pub fn new(spec: &ShardSpec<'_>, node: &FunctionCallNode, schemas: [&SchemaRef; 2], channel: Arc<FunctionChannel>) -> Result<Self> {
+    pub fn new(
+        spec: &ShardSpec<'_>,
+        node: &FunctionCallNode,
+        schemas: [&SchemaRef; 2],
+        channel: Arc<FunctionChannel>,
+    ) -> Result<Self> {
         let [input, output] = schemas.map(|schema| row_errors::nullable(schema));
-        let stored = node.results.as_ref().map(|results| StoredResults::new(node, results, &input, spec.table(results.table)?));
+        let stored = node
+            .results
+            .as_ref()
+            .map(|results| StoredResults::new(node, results, &input, spec.table(results.table)?));
         Ok(FunctionCallOperator {
             evaluator: ChunkEvaluator { node: node.clone(), stored: stored.transpose()?, output },
             channel,
-            backlog: Backlog::new(spec.table(node.backlog)?, input.clone(), vnode::range_of_shard(spec.shard.index, spec.shards))?,
+            backlog: Backlog::new(
+                spec.table(node.backlog)?,
+                input.clone(),
+                vnode::range_of_shard(spec.shard.index, spec.shards),
+            )?,
             holder: WatermarkHolder {
                 relation: spec.table(node.backlog)?.job.into(),
                 split: format!("{}()", node.routine.function.name).into(),
             },
             schema: input,
-            unprobed: node.results.iter().map(|results| results.table).chain([node.backlog]).collect(),
+            unprobed: node
+                .results
+                .iter()
+                .map(|results| results.table)
+                .chain([node.backlog])
+                .collect(),
             input: VecDeque::new(),
             retractions: Vec::new(),
             current: None,
@@ -99,7 +116,9 @@ impl FunctionCallOperator {
             rows >= REQUEST_ROWS || bytes >= REQUEST_BYTES
         });
         match full.or_else(|| self.input.len().checked_sub(1).filter(|_| self.closing.is_some())) {
-            Some(last) => Chunk::concat(&self.schema, &Vec::from_iter(self.input.drain(..=last))).map(Some),
+            Some(last) => {
+                Chunk::concat(&self.schema, &Vec::from_iter(self.input.drain(..=last))).map(Some)
+            }
             None => Ok(None),
         }
     }
@@ -111,7 +130,8 @@ impl FunctionCallOperator {
     }
 
     fn complete(&mut self, results: CallResults, cx: &mut OpContext) -> Result<()> {
-        let (evaluation, _) = self.current.take().ok_or_else(|| Error::internal("results came without a request"))?;
+        let (evaluation, _) =
+            self.current.take().ok_or_else(|| Error::internal("results came without a request"))?;
         self.held.push((evaluation.chunk.clone(), self.evaluator.finish(evaluation, results)?));
         if let Some(page) = self.page.take() {
             cx.writes.extend(self.backlog.remove(&page)?);
@@ -135,7 +155,12 @@ impl FunctionCallOperator {
     fn commit(&mut self, cx: &mut OpContext) {
         self.evaluator.stored.iter_mut().for_each(StoredResults::commit);
         for (_, EvaluatedChunk { input, output, errors }) in self.held.drain(..) {
-            row_errors::record(cx, &format!("{}()", self.evaluator.node.routine.function.name), &input, &errors);
+            row_errors::record(
+                cx,
+                &format!("{}()", self.evaluator.node.routine.function.name),
+                &input,
+                &errors,
+            );
             self.output.extend((!output.is_empty()).then_some(output));
         }
     }
@@ -150,19 +175,25 @@ impl FunctionCallOperator {
     }
 
     fn withhold_watermarks(&self, cx: &mut OpContext) {
-        cx.watermarks.iter_mut().filter(|_| self.backlog.has_rows).for_each(|watermark| watermark.withhold(&self.holder));
+        cx.watermarks
+            .iter_mut()
+            .filter(|_| self.backlog.has_rows)
+            .for_each(|watermark| watermark.withhold(&self.holder));
     }
 
     fn close(&mut self, cx: &mut OpContext) -> Result<()> {
         let Some(EpochClosing { epoch, .. }) = self.closing.take() else { return Ok(()) };
         self.is_new_backlog = false;
         if self.backlog.has_rows {
-            cx.writes.extend(self.backlog.append(&Vec::from(std::mem::take(&mut self.input)), epoch)?);
+            cx.writes
+                .extend(self.backlog.append(&Vec::from(std::mem::take(&mut self.input)), epoch)?);
         }
         self.withhold_watermarks(cx);
         self.commit(cx);
         if let Some(stored) = &mut self.evaluator.stored {
-            cx.writes.extend(stored.close_epoch(self.current.as_mut().map(|(evaluation, _)| &mut evaluation.identities))?);
+            cx.writes.extend(stored.close_epoch(
+                self.current.as_mut().map(|(evaluation, _)| &mut evaluation.identities),
+            )?);
         }
         self.channel.note_backlog(self.backlog.has_rows.then_some(cx.now_micros / 1000));
         Ok(())
@@ -174,14 +205,20 @@ impl FunctionCallOperator {
             let request = self.evaluator.request(evaluation)?;
             if request.rows == 0 {
                 let values = new_empty_array(&self.evaluator.node.routine.result_type());
-                return self.complete(CallResults { values, errors: Vec::new() }, cx).map(|()| None);
+                return self
+                    .complete(CallResults { values, errors: Vec::new() }, cx)
+                    .map(|()| None);
             }
             self.channel.submit(Some(request));
             *is_submitted = true;
         }
         match self.channel.status() {
             RequestStatus::Answered(results) => self.complete(results, cx)?,
-            RequestStatus::Running => return Ok(Some(OperatorStep::Need(vec![StateRequest::Function(self.channel.clone())]))),
+            RequestStatus::Running => {
+                return Ok(Some(OperatorStep::Need(vec![StateRequest::Function(
+                    self.channel.clone(),
+                )])));
+            }
             // A page's request stays open across barriers.
             RequestStatus::Stalled if self.page.is_some() => self.close(cx)?,
             RequestStatus::Stalled => self.give_up(),
@@ -194,8 +231,11 @@ impl Operator for FunctionCallOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         match chunk.weights().filter(|_| self.evaluator.node.routine.is_incremental) {
             Some(weights) => {
-                let part =
-                    |is_negative: bool| chunk.filter(&BooleanArray::from_iter(weights.iter().map(|w| Some((*w < 0) == is_negative))));
+                let part = |is_negative: bool| {
+                    chunk.filter(&BooleanArray::from_iter(
+                        weights.iter().map(|w| Some((*w < 0) == is_negative)),
+                    ))
+                };
                 self.input.extend(Some(part(false)?).filter(|part| !part.is_empty()));
                 self.retractions.extend(Some(part(true)?).filter(|part| !part.is_empty()));
             }
@@ -206,7 +246,11 @@ impl Operator for FunctionCallOperator {
 
     fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         if let Some(table) = self.unprobed.last() {
-            return Ok(OperatorStep::Need(vec![StateRequest::Read { table: *table, position: None, limit: 1 }]));
+            return Ok(OperatorStep::Need(vec![StateRequest::Read {
+                table: *table,
+                position: None,
+                limit: 1,
+            }]));
         }
         loop {
             if let Some(chunk) = self.output.pop_front() {
@@ -219,8 +263,13 @@ impl Operator for FunctionCallOperator {
             } else if self.current.is_some() {
                 self.advance(cx)?
             } else if self.backlog.has_rows {
-                let may_read = !self.is_new_backlog && self.closing.as_ref().is_some_and(|closing| closing.budget > 0);
-                if may_read { Some(OperatorStep::Need(vec![self.backlog.read()])) } else { self.close(cx).map(|()| None)? }
+                let may_read = !self.is_new_backlog
+                    && self.closing.as_ref().is_some_and(|closing| closing.budget > 0);
+                if may_read {
+                    Some(OperatorStep::Need(vec![self.backlog.read()]))
+                } else {
+                    self.close(cx).map(|()| None)?
+                }
             } else if let Some(chunk) = self.next_input()? {
                 self.begin(chunk).map(|()| None)?
             } else if self.closing.is_some() {
@@ -237,13 +286,21 @@ impl Operator for FunctionCallOperator {
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
         let (is_probe, is_empty) = (self.unprobed.pop().is_some(), rows.rows.num_rows() == 0);
         match (&mut self.evaluator.stored, &mut self.current) {
-            _ if is_probe && rows.table == self.backlog.table() => self.backlog.has_rows = !is_empty,
+            _ if is_probe && rows.table == self.backlog.table() => {
+                self.backlog.has_rows = !is_empty
+            }
             (Some(stored), _) if is_probe => stored.is_table_empty = is_empty,
-            (Some(stored), Some((evaluation, _))) => stored.supply(&mut evaluation.identities, &rows.rows)?,
+            (Some(stored), Some((evaluation, _))) => {
+                stored.supply(&mut evaluation.identities, &rows.rows)?
+            }
             (stored, _) => {
-                let Some(page) = self.backlog.supply(&rows, stored.is_none())? else { return Ok(()) };
+                let Some(page) = self.backlog.supply(&rows, stored.is_none())? else {
+                    return Ok(());
+                };
                 let changes = self.backlog.changes(&page)?;
-                self.closing.iter_mut().for_each(|closing| closing.budget = closing.budget.saturating_sub(changes.num_rows()));
+                self.closing.iter_mut().for_each(|closing| {
+                    closing.budget = closing.budget.saturating_sub(changes.num_rows())
+                });
                 self.page = Some(page);
                 self.begin(changes)?;
             }
@@ -270,7 +327,12 @@ impl Operator for FunctionCallOperator {
     }
 
     fn memory_bytes(&self) -> usize {
-        let chunks = self.input.iter().chain(&self.retractions).chain(self.held.iter().map(|(_, evaluated)| &evaluated.output));
-        chunks.map(Chunk::size_bytes).sum::<usize>() + self.evaluator.stored.as_ref().map_or(0, StoredResults::memory_bytes)
+        let chunks = self
+            .input
+            .iter()
+            .chain(&self.retractions)
+            .chain(self.held.iter().map(|(_, evaluated)| &evaluated.output));
+        chunks.map(Chunk::size_bytes).sum::<usize>()
+            + self.evaluator.stored.as_ref().map_or(0, StoredResults::memory_bytes)
     }
 }

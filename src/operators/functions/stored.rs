@@ -3,7 +3,9 @@
 use crate::StateRequest;
 use crate::models::numbers;
 use crate::state::write::StateTable;
-use arrow::array::{Array, ArrayRef, AsArray, FixedSizeBinaryArray, RecordBatch, UInt32Array, new_null_array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, FixedSizeBinaryArray, RecordBatch, UInt32Array, new_null_array,
+};
 use arrow::compute::{interleave, take};
 use arrow::datatypes::Int64Type;
 use eddyline_protocol::plan::{FunctionCallNode, StoredResultsNode};
@@ -44,12 +46,16 @@ impl DigestSet {
     }
 
     fn find(&self, digest: u128) -> Option<usize> {
-        let is_same = |(at, bits): &(u32, u32)| *bits == digest as u32 && self.digests[*at as usize] == digest;
+        let is_same = |(at, bits): &(u32, u32)| {
+            *bits == digest as u32 && self.digests[*at as usize] == digest
+        };
         self.index.find(table_hash(digest as u32), is_same).map(|(at, _)| *at as usize)
     }
 
     fn insert(&mut self, digest: u128) -> usize {
-        let is_same = |(at, bits): &(u32, u32)| *bits == digest as u32 && self.digests[*at as usize] == digest;
+        let is_same = |(at, bits): &(u32, u32)| {
+            *bits == digest as u32 && self.digests[*at as usize] == digest
+        };
         match self.index.entry(table_hash(digest as u32), is_same, |(_, bits)| table_hash(*bits)) {
             Entry::Occupied(entry) => entry.get().0 as usize,
             Entry::Vacant(entry) => {
@@ -89,7 +95,8 @@ impl ResultMap {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.values.capacity() * (size_of::<u128>() + size_of::<StoredResult>()) + self.keys.index.allocation_size()
+        self.values.capacity() * (size_of::<u128>() + size_of::<StoredResult>())
+            + self.keys.index.allocation_size()
     }
 }
 
@@ -130,8 +137,16 @@ fn digest_column(digests: impl Iterator<Item = u128>) -> Result<ArrayRef> {
 }
 
 impl StoredResults {
-    pub fn new(call: &FunctionCallNode, node: &StoredResultsNode, input: &arrow::datatypes::Schema, desc: TableDesc) -> Result<Self> {
-        let fields = node.identity.iter().map(|column| KeyField::ascending(input.field(*column).data_type().clone()));
+    pub fn new(
+        call: &FunctionCallNode,
+        node: &StoredResultsNode,
+        input: &arrow::datatypes::Schema,
+        desc: TableDesc,
+    ) -> Result<Self> {
+        let fields = node
+            .identity
+            .iter()
+            .map(|column| KeyField::ascending(input.field(*column).data_type().clone()));
         Ok(StoredResults {
             table: StateTable::new(desc)?,
             key: call.key.clone(),
@@ -152,7 +167,10 @@ impl StoredResults {
 
     /// Whether insertions need their identities only if some of them fail.
     pub fn has_no_failures(&self) -> bool {
-        self.has_only_failures && self.is_table_empty && self.committed.is_empty() && self.open.is_empty()
+        self.has_only_failures
+            && self.is_table_empty
+            && self.committed.is_empty()
+            && self.open.is_empty()
     }
 
     fn key_columns(&self, chunk: &Chunk, rows: Vec<u32>) -> Result<Vec<ArrayRef>> {
@@ -161,8 +179,13 @@ impl StoredResults {
     }
 
     /// Groups some rows, and returns the read that completes what is known of them.
-    pub fn identify(&self, chunk: &Chunk, rows: &[u32]) -> Result<(Identities, Option<StateRequest>)> {
-        let columns = Vec::from_iter(self.identity.iter().map(|column| chunk.column(*column).clone()));
+    pub fn identify(
+        &self,
+        chunk: &Chunk,
+        rows: &[u32],
+    ) -> Result<(Identities, Option<StateRequest>)> {
+        let columns =
+            Vec::from_iter(self.identity.iter().map(|column| chunk.column(*column).clone()));
         let encoded = self.codec.encode(&columns, chunk.num_rows())?;
         let mut found = Identities::default();
         found.keys.reserve(rows.len());
@@ -176,12 +199,21 @@ impl StoredResults {
             found.weights[slot as usize] += chunk.weight(*row as usize);
             found.slots.push(slot);
         }
-        found.stored = found.keys.digests.iter().map(|digest| self.open.get(*digest).or_else(|| self.committed.get(*digest))).collect();
-        let unknown = Vec::from_iter((0..found.firsts.len()).filter(|slot| !self.is_table_empty && found.stored[*slot].is_none()));
+        found.stored = found
+            .keys
+            .digests
+            .iter()
+            .map(|digest| self.open.get(*digest).or_else(|| self.committed.get(*digest)))
+            .collect();
+        let unknown = Vec::from_iter(
+            (0..found.firsts.len())
+                .filter(|slot| !self.is_table_empty && found.stored[*slot].is_none()),
+        );
         if unknown.is_empty() {
             return Ok((found, None));
         }
-        let mut columns = self.key_columns(chunk, unknown.iter().map(|slot| found.firsts[*slot]).collect())?;
+        let mut columns =
+            self.key_columns(chunk, unknown.iter().map(|slot| found.firsts[*slot]).collect())?;
         columns.push(digest_column(unknown.iter().map(|slot| found.keys.digests[*slot]))?);
         let keys = sorted(&self.table.keys(&columns, unknown.len())?)?.0;
         Ok((found, Some(StateRequest::Get { table: self.table(), keys })))
@@ -193,8 +225,17 @@ impl StoredResults {
             return Err(Error::corruption("stored results have other columns"));
         };
         for (row, digest) in digests.as_fixed_size_binary().iter().flatten().enumerate() {
-            let Some(slot) = digest.try_into().ok().and_then(|digest| found.keys.find(u128::from_be_bytes(digest))) else { continue };
-            let (rows, place) = (counts.as_primitive::<Int64Type>().value(row), (self.batches.len() as u32, row as u32));
+            let Some(slot) = digest
+                .try_into()
+                .ok()
+                .and_then(|digest| found.keys.find(u128::from_be_bytes(digest)))
+            else {
+                continue;
+            };
+            let (rows, place) = (
+                counts.as_primitive::<Int64Type>().value(row),
+                (self.batches.len() as u32, row as u32),
+            );
             found.stored[slot] = Some(StoredResult { rows, place, is_in_table: true });
         }
         self.batches.push([key, std::slice::from_ref(results)].concat());
@@ -208,35 +249,57 @@ impl StoredResults {
 
     /// Those results, and NULL for the other identities.
     pub fn results(&self, found: &Identities) -> Result<ArrayRef> {
-        let places = found.stored.iter().zip(0..).map(|(stored, slot)| Some(stored.filter(|_| self.has_result(found, slot))?.place));
+        let places = found
+            .stored
+            .iter()
+            .zip(0..)
+            .map(|(stored, slot)| Some(stored.filter(|_| self.has_result(found, slot))?.place));
         self.gather(self.key.len(), self.key.len() + 2, places)
     }
 
     /// One column of the batches, which is `field` in the table.
-    fn gather(&self, column: usize, field: usize, places: impl Iterator<Item = Option<(u32, u32)>>) -> Result<ArrayRef> {
+    fn gather(
+        &self,
+        column: usize,
+        field: usize,
+        places: impl Iterator<Item = Option<(u32, u32)>>,
+    ) -> Result<ArrayRef> {
         let null = new_null_array(self.table.desc.schema.field(field).data_type(), 1);
-        let (mut arrays, mut numbers): (Vec<&dyn Array>, HashMap<u32, usize>) = (vec![&null], HashMap::new());
+        let (mut arrays, mut numbers): (Vec<&dyn Array>, HashMap<u32, usize>) =
+            (vec![&null], HashMap::new());
         let mut array = |batch: u32| {
             *numbers.entry(batch).or_insert_with(|| {
                 arrays.push(&self.batches[batch as usize][column]);
                 arrays.len() - 1
             })
         };
-        let places = Vec::from_iter(places.map(|place| place.map_or((0, 0), |(batch, row)| (array(batch), row as usize))));
+        let places = Vec::from_iter(
+            places.map(|place| place.map_or((0, 0), |(batch, row)| (array(batch), row as usize))),
+        );
         Ok(interleave(&arrays, &places)?)
     }
 
     /// Records the chunk's weights and the results of the identities that `is_kept` selects.
-    pub fn update(&mut self, chunk: &Chunk, found: &Identities, results: ArrayRef, is_kept: impl Fn(usize) -> bool) -> Result<()> {
+    pub fn update(
+        &mut self,
+        chunk: &Chunk,
+        found: &Identities,
+        results: ArrayRef,
+        is_kept: impl Fn(usize) -> bool,
+    ) -> Result<()> {
         let kept = Vec::from_iter((0..found.firsts.len()).filter(|slot| is_kept(*slot)));
         if kept.is_empty() {
             return Ok(());
         }
         self.open.keys.reserve(kept.len());
         for slot in kept {
-            let (rows, is_in_table) = found.stored[slot].map_or((0, false), |stored| (stored.rows, stored.is_in_table));
+            let (rows, is_in_table) =
+                found.stored[slot].map_or((0, false), |stored| (stored.rows, stored.is_in_table));
             let place = (self.batches.len() as u32, slot as u32);
-            self.open.insert(found.keys.digests[slot], StoredResult { rows: rows + found.weights[slot], place, is_in_table });
+            self.open.insert(
+                found.keys.digests[slot],
+                StoredResult { rows: rows + found.weights[slot], place, is_in_table },
+            );
         }
         self.batches.push([self.key_columns(chunk, found.firsts.clone())?, vec![results]].concat());
         Ok(())
@@ -246,7 +309,9 @@ impl StoredResults {
         if self.committed.is_empty() {
             self.committed = std::mem::take(&mut self.open);
         }
-        std::mem::take(&mut self.open).iter().for_each(|(digest, result)| self.committed.insert(*digest, *result));
+        std::mem::take(&mut self.open)
+            .iter()
+            .for_each(|(digest, result)| self.committed.insert(*digest, *result));
     }
 
     pub fn roll_back(&mut self) {
@@ -256,9 +321,13 @@ impl StoredResults {
     /// The epoch's write. `in_use` are of a chunk that is being evaluated, and still refer to the batches.
     pub fn close_epoch(&mut self, in_use: Option<&mut Identities>) -> Result<Option<TableWrite>> {
         let committed = std::mem::take(&mut self.committed);
-        let changes = Vec::from_iter(committed.iter().filter(|(_, stored)| stored.rows != 0 || stored.is_in_table));
+        let changes = Vec::from_iter(
+            committed.iter().filter(|(_, stored)| stored.rows != 0 || stored.is_in_table),
+        );
         let places = || changes.iter().map(|(_, stored)| Some(stored.place));
-        let mut columns = (0..self.key.len()).map(|column| self.gather(column, column, places())).collect::<Result<Vec<_>>>()?;
+        let mut columns = (0..self.key.len())
+            .map(|column| self.gather(column, column, places()))
+            .collect::<Result<Vec<_>>>()?;
         columns.push(digest_column(changes.iter().map(|(digest, _)| **digest))?);
         columns.push(numbers(changes.iter().map(|(_, stored)| stored.rows)));
         let results = changes.iter().map(|(_, stored)| (stored.rows != 0).then_some(stored.place));
@@ -266,16 +335,24 @@ impl StoredResults {
         self.is_table_empty &= changes.is_empty();
         match in_use {
             Some(found) => {
-                let written = found.stored.iter_mut().zip(&found.keys.digests).filter(|(_, digest)| committed.get(**digest).is_some());
-                written.flat_map(|(stored, _)| stored).for_each(|stored| stored.is_in_table = stored.rows != 0);
+                let written = found
+                    .stored
+                    .iter_mut()
+                    .zip(&found.keys.digests)
+                    .filter(|(_, digest)| committed.get(**digest).is_some());
+                written
+                    .flat_map(|(stored, _)| stored)
+                    .for_each(|stored| stored.is_in_table = stored.rows != 0);
             }
             None => self.batches.clear(),
         }
-        self.table.write(columns, &Vec::from_iter(changes.iter().map(|(_, stored)| stored.rows == 0)))
+        self.table
+            .write(columns, &Vec::from_iter(changes.iter().map(|(_, stored)| stored.rows == 0)))
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let arrays = self.batches.iter().flatten().map(|array| array.get_array_memory_size()).sum::<usize>();
+        let arrays =
+            self.batches.iter().flatten().map(|array| array.get_array_memory_size()).sum::<usize>();
         arrays + self.committed.memory_bytes() + self.open.memory_bytes()
     }
 }

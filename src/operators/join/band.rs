@@ -56,7 +56,10 @@ fn ordinals(values: &ArrayRef) -> Result<Int64Array> {
 
 impl BandIndex {
     /// For the left and the right side, if the condition compares them.
-    pub fn of_condition(condition: &Expr, sides: [&SchemaRef; 2]) -> Result<Option<[BandIndex; 2]>> {
+    pub fn of_condition(
+        condition: &Expr,
+        sides: [&SchemaRef; 2],
+    ) -> Result<Option<[BandIndex; 2]>> {
         let empty = |schema: &Schema| BandIndex {
             schema: crate::row_errors::nullable(schema),
             ends: [None, None],
@@ -64,7 +67,8 @@ impl BandIndex {
             of_row: HashMap::new(),
             probes: HashMap::new(),
         };
-        let (mut bands, found) = (sides.map(|schema| empty(schema)), comparisons(&condition.bytes, sides[0], sides[1])?);
+        let (mut bands, found) =
+            (sides.map(|schema| empty(schema)), comparisons(&condition.bytes, sides[0], sides[1])?);
         let is_band = !found.is_empty();
         for BandComparison { lower_side, lower, upper } in found {
             (bands[lower_side].ends[0], bands[1 - lower_side].ends[1]) = (Some(lower), Some(upper));
@@ -74,13 +78,31 @@ impl BandIndex {
 
     /// The intervals of rows of this side, and whether all could be computed: if not, the condition itself must report the error.
     /// An end that the condition does not bound is open for a probe, and equal to the other end for a row that is stored.
-    pub fn intervals(&self, columns: &[ArrayRef], is_probe: bool) -> Result<(Vec<BandInterval>, bool)> {
-        let (batch, mut errors) = (RecordBatch::try_new(self.schema.clone(), columns.to_vec())?, Vec::new());
-        let mut end = |at: usize| self.ends[at].as_ref().map(|end| ordinals(&end.evaluate(&batch, &mut errors)?)).transpose();
+    pub fn intervals(
+        &self,
+        columns: &[ArrayRef],
+        is_probe: bool,
+    ) -> Result<(Vec<BandInterval>, bool)> {
+        let (batch, mut errors) =
+            (RecordBatch::try_new(self.schema.clone(), columns.to_vec())?, Vec::new());
+        let mut end = |at: usize| {
+            self.ends[at]
+                .as_ref()
+                .map(|end| ordinals(&end.evaluate(&batch, &mut errors)?))
+                .transpose()
+        };
         let intervals = match (end(0)?, end(1)?) {
-            (Some(low), Some(high)) => low.iter().zip(&high).map(|(low, high)| low.zip(high)).collect(),
-            (Some(low), None) => low.iter().map(|low| low.map(|low| (low, if is_probe { i64::MAX } else { low }))).collect(),
-            (None, Some(high)) => high.iter().map(|high| high.map(|high| (if is_probe { i64::MIN } else { high }, high))).collect(),
+            (Some(low), Some(high)) => {
+                low.iter().zip(&high).map(|(low, high)| low.zip(high)).collect()
+            }
+            (Some(low), None) => low
+                .iter()
+                .map(|low| low.map(|low| (low, if is_probe { i64::MAX } else { low })))
+                .collect(),
+            (None, Some(high)) => high
+                .iter()
+                .map(|high| high.map(|high| (if is_probe { i64::MIN } else { high }, high)))
+                .collect(),
             (None, None) => vec![Some((i64::MIN, i64::MAX)); batch.num_rows()],
         };
         Ok((intervals, errors.is_empty()))
@@ -121,10 +143,16 @@ impl BandIndex {
     /// Appends the rows of a key that may overlap an interval.
     pub fn candidates(&self, slot: u32, interval: BandInterval, rows: &mut Vec<u32>) {
         let (Some((low, high)), mut next) = (interval, 0) else { return };
-        while let Some(&(_, bits, ..)) = self.entries.range((slot, next, i64::MIN, 0)..).next().filter(|entry| entry.0 == slot) {
+        while let Some(&(_, bits, ..)) =
+            self.entries.range((slot, next, i64::MIN, 0)..).next().filter(|entry| entry.0 == slot)
+        {
             let first = low.saturating_sub_unsigned(((1u128 << bits) - 1) as u64);
             if first <= high {
-                rows.extend(self.entries.range((slot, bits, first, 0)..=(slot, bits, high, NIL)).map(|entry| entry.3));
+                rows.extend(
+                    self.entries
+                        .range((slot, bits, first, 0)..=(slot, bits, high, NIL))
+                        .map(|entry| entry.3),
+                );
             }
             next = bits + 1;
         }

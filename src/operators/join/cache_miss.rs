@@ -20,7 +20,11 @@ impl HashJoin {
     pub(super) fn first_rows(&self) -> Vec<StateRequest> {
         let read = |side: &super::JoinSideState| match self.is_fully_resident {
             true => StateRequest::Load(side.table().desc.id),
-            false => StateRequest::Read { table: side.table().desc.id, position: None, limit: FIRST_ROWS },
+            false => StateRequest::Read {
+                table: side.table().desc.id,
+                position: None,
+                limit: FIRST_ROWS,
+            },
         };
         self.sides.iter().map(read).collect()
     }
@@ -36,7 +40,11 @@ impl HashJoin {
 
     pub(super) fn slots(&mut self, port: usize, chunk: &Chunk) -> Result<Vec<u32>> {
         let mut slots = Vec::new();
-        self.keys.find_or_insert(&self.key_arrays(port, chunk.batch().columns()), chunk.num_rows(), &mut slots)?;
+        self.keys.find_or_insert(
+            &self.key_arrays(port, chunk.batch().columns()),
+            chunk.num_rows(),
+            &mut slots,
+        )?;
         Ok(slots)
     }
 
@@ -55,7 +63,10 @@ impl HashJoin {
     pub(super) fn is_resident(&self, port: usize, chunk: &Chunk, slots: &[u32]) -> bool {
         let needed = self.needed_sides(port, chunk);
         self.known.all()
-            || self.known.has(slots) && (0..2).all(|side| !needed[side] || !slots.iter().any(|slot| self.is_unread(*slot, side)))
+            || self.known.has(slots)
+                && (0..2).all(|side| {
+                    !needed[side] || !slots.iter().any(|slot| self.is_unread(*slot, side))
+                })
     }
 
     /// Requests the rows that the deferred chunks need.
@@ -72,12 +83,18 @@ impl HashJoin {
             }
             let needed = self.needed_sides(*port, chunk);
             for side in (0..2).filter(|side| needed[*side]) {
-                wanted[side].extend(slots.iter().copied().filter(|slot| std::mem::take(&mut self.unread[*slot as usize][side])));
+                wanted[side].extend(
+                    slots
+                        .iter()
+                        .copied()
+                        .filter(|slot| std::mem::take(&mut self.unread[*slot as usize][side])),
+                );
             }
         }
         self.ready.extend(chunks);
         let request = |(side, slots): (&super::JoinSideState, Vec<u32>)| {
-            let (prefixes, _) = sorted(&side.table().codec.encode(&self.keys.key_columns(&slots)?, slots.len())?)?;
+            let (prefixes, _) =
+                sorted(&side.table().codec.encode(&self.keys.key_columns(&slots)?, slots.len())?)?;
             Ok(StateRequest::Prefixes { table: side.table().desc.id, prefixes })
         };
         self.sides.iter().zip(wanted).filter(|(_, slots)| !slots.is_empty()).map(request).collect()
@@ -86,7 +103,8 @@ impl HashJoin {
     /// Remembers the keys that are about to get blind writes.
     pub(super) fn note_blind_writes(&mut self, port: usize, slots: &[u32]) {
         for slot in slots.iter().take(if self.unread.is_empty() { 0 } else { usize::MAX }) {
-            if self.is_unread(*slot, port) && self.sides[port].head(self.keys.record(*slot)) == NIL {
+            if self.is_unread(*slot, port) && self.sides[port].head(self.keys.record(*slot)) == NIL
+            {
                 self.blind.push((*slot, port));
             }
         }
@@ -131,12 +149,16 @@ impl HashJoin {
     pub(super) fn keep(&mut self, room: usize) -> Result<()> {
         let used = (0..self.keys.slots() as u32).filter(|slot| self.keys.record(*slot)[HEADS] != 0);
         let kept = self.known.keep(used, room);
-        self.unread = kept.iter().map(|slot| [0, 1].map(|side| self.is_unread(*slot, side))).collect();
+        self.unread =
+            kept.iter().map(|slot| [0, 1].map(|side| self.is_unread(*slot, side))).collect();
         let [left, right] = &mut self.sides;
         let heads = [left.keep(&self.keys, &kept)?, right.keep(&self.keys, &kept)?];
         self.keys.keep(&kept);
         for (side, heads) in self.sides.iter().zip(heads) {
-            heads.into_iter().enumerate().for_each(|(slot, head)| side.set_head(self.keys.record_mut(slot as u32), head));
+            heads
+                .into_iter()
+                .enumerate()
+                .for_each(|(slot, head)| side.set_head(self.keys.record_mut(slot as u32), head));
         }
         Ok(())
     }

@@ -80,7 +80,13 @@ struct JoinOutput {
 
 impl JoinOutput {
     fn new(unpaired: UnpairedOutput) -> Self {
-        JoinOutput { own: Vec::new(), other: Vec::new(), weights: Vec::new(), marks: Vec::new(), unpaired }
+        JoinOutput {
+            own: Vec::new(),
+            other: Vec::new(),
+            weights: Vec::new(),
+            marks: Vec::new(),
+            unpaired,
+        }
     }
 
     fn push(&mut self, own: u32, other: u32, weight: i64) {
@@ -162,14 +168,19 @@ pub struct HashJoin {
 
 impl HashJoin {
     /// A join that emits chunks of schema `output`; `tables` finds the descriptors of its state.
-    pub fn new(node: &JoinNode, output: SchemaRef, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
+    pub fn new(
+        node: &JoinNode,
+        output: SchemaRef,
+        tables: &dyn Fn(TableId) -> Result<TableDesc>,
+    ) -> Result<Self> {
         let types = |side: &eddyline_protocol::plan::JoinSide| -> Vec<DataType> {
             side.keys.iter().map(|c| side.schema.field(*c).data_type().clone()).collect()
         };
         if types(&node.left) != types(&node.right) {
             return Err(Error::internal("the two sides of a join have keys of different types"));
         }
-        let (left_columns, right_columns) = (node.left.schema.fields().len(), node.right.schema.fields().len());
+        let (left_columns, right_columns) =
+            (node.left.schema.fields().len(), node.right.schema.fields().len());
         let place = |c: &usize| match c.checked_sub(left_columns) {
             None => (0, *c),
             Some(c) if c < right_columns => (1, c),
@@ -181,9 +192,20 @@ impl HashJoin {
             JoinSideState::new(&node.left, tables(node.left.state)?, left_padded, 0)?,
             JoinSideState::new(&node.right, tables(node.right.state)?, right_padded, 1)?,
         ];
-        let bands = node.residual.as_ref().map(|e| BandIndex::of_condition(e, [&node.left.schema, &node.right.schema])).transpose()?;
-        sides.iter_mut().zip(bands.into_iter().flatten().flatten()).for_each(|(side, band)| side.band = Some(band));
-        let residual = node.residual.as_ref().map(|e| ResidualPredicate::new(e, &node.left.schema, &node.right.schema)).transpose()?;
+        let bands = node
+            .residual
+            .as_ref()
+            .map(|e| BandIndex::of_condition(e, [&node.left.schema, &node.right.schema]))
+            .transpose()?;
+        sides
+            .iter_mut()
+            .zip(bands.into_iter().flatten().flatten())
+            .for_each(|(side, band)| side.band = Some(band));
+        let residual = node
+            .residual
+            .as_ref()
+            .map(|e| ResidualPredicate::new(e, &node.left.schema, &node.right.schema))
+            .transpose()?;
         Ok(HashJoin {
             keys: KeyTable::new(&types(&node.left), 2)?,
             sides,
@@ -232,7 +254,10 @@ impl HashJoin {
         if self.null_equal {
             return Ok(chunk);
         }
-        let Some(nulls) = KeyTable::null_rows(&self.key_arrays(port, chunk.batch().columns())) else { return Ok(chunk) };
+        let Some(nulls) = KeyTable::null_rows(&self.key_arrays(port, chunk.batch().columns()))
+        else {
+            return Ok(chunk);
+        };
         if self.sides[port].matched.is_some() {
             let without_key = BooleanArray::new(!nulls.inner(), None);
             let rows = chunk.filter(&without_key)?;
@@ -246,9 +271,20 @@ impl HashJoin {
     }
 
     /// Columns of an output: from the chunk by position, from the other side by row number.
-    fn column(&self, port: usize, chunk: &Chunk, place: (usize, usize), own: &UInt32Array, other: &[u32]) -> Result<ArrayRef> {
+    fn column(
+        &self,
+        port: usize,
+        chunk: &Chunk,
+        place: (usize, usize),
+        own: &UInt32Array,
+        other: &[u32],
+    ) -> Result<ArrayRef> {
         let (side, column) = place;
-        if side == port { Ok(take(chunk.column(column), own, None)?) } else { self.sides[side].rows.gather(column, other) }
+        if side == port {
+            Ok(take(chunk.column(column), own, None)?)
+        } else {
+            self.sides[side].rows.gather(column, other)
+        }
     }
 
     fn assemble(&self, port: usize, chunk: &Chunk, out: &JoinOutput) -> Result<Chunk> {
@@ -264,12 +300,21 @@ impl HashJoin {
     }
 
     /// Which of the collected pairs satisfy the condition; `None`: all.
-    fn passing(&self, port: usize, chunk: &Chunk, cx: &mut OpContext) -> Result<Option<BooleanBuffer>> {
+    fn passing(
+        &self,
+        port: usize,
+        chunk: &Chunk,
+        cx: &mut OpContext,
+    ) -> Result<Option<BooleanBuffer>> {
         let Some(residual) = &self.residual else { return Ok(None) };
         let own = positions(&self.pairs.own);
-        let place = |c: &usize| if *c < self.left_columns { (0, *c) } else { (1, *c - self.left_columns) };
-        let columns =
-            residual.columns.iter().map(|c| self.column(port, chunk, place(c), &own, &self.pairs.other)).collect::<Result<Vec<_>>>()?;
+        let place =
+            |c: &usize| if *c < self.left_columns { (0, *c) } else { (1, *c - self.left_columns) };
+        let columns = residual
+            .columns
+            .iter()
+            .map(|c| self.column(port, chunk, place(c), &own, &self.pairs.other))
+            .collect::<Result<Vec<_>>>()?;
         let mut errors = Vec::new();
         let (pass, batch) = residual.evaluate(columns, self.pairs.own.len(), &mut errors)?;
         row_errors::record(cx, &residual.text, &Chunk::append_only(batch), &errors);
@@ -280,42 +325,84 @@ impl HashJoin {
     fn advance(&mut self, pending: &mut ProbeChunk, cx: &mut OpContext) -> Result<Option<Chunk>> {
         let (port, other) = (pending.port, 1 - pending.port);
         let outer = self.sides.iter().any(|s| s.matched.is_some());
-        let (limit, rows) = if outer { (OUTER_PAIRS, OUTER_PAIRS) } else { (PAIRS, usize::MAX / 2) };
+        let (limit, rows) =
+            if outer { (OUTER_PAIRS, OUTER_PAIRS) } else { (PAIRS, usize::MAX / 2) };
         let first = pending.cursor.row;
         // A wide row is copied into each of its pairs.
-        let pair_bytes: usize = self.sides.iter().map(|side| side.rows.memory_bytes() / side.rows.capacity().max(1)).sum();
+        let pair_bytes: usize = self
+            .sides
+            .iter()
+            .map(|side| side.rows.memory_bytes() / side.rows.capacity().max(1))
+            .sum();
         let limit = limit.min(eddyline_expr::memory::batch_bytes() / pair_bytes.max(1)).max(1);
-        self.pairs.collect(&mut pending.cursor, &pending.slots, &self.keys, &self.sides[other], limit, rows);
+        self.pairs.collect(
+            &mut pending.cursor,
+            &pending.slots,
+            &self.keys,
+            &self.sides[other],
+            limit,
+            rows,
+        );
         if self.pairs.own.is_empty() && self.sides[port].matched.is_none() {
             return Ok(None);
         }
         let pass = self.passing(port, &pending.chunk, cx)?;
-        let out = if outer { self.outer_output(pending, first, pass.as_ref())? } else { self.inner_output(pending, pass.as_ref())? };
+        let out = if outer {
+            self.outer_output(pending, first, pass.as_ref())?
+        } else {
+            self.inner_output(pending, pass.as_ref())?
+        };
         if out.own.is_empty() {
             return Ok(None);
         }
-        self.skew.note_output(out.own.len(), (pending.chunk.batch(), first, &self.key_columns[port]), cx)?;
+        self.skew.note_output(
+            out.own.len(),
+            (pending.chunk.batch(), first, &self.key_columns[port]),
+            cx,
+        )?;
         self.assemble(port, &pending.chunk, &out).map(Some)
     }
 
-    fn inner_output(&mut self, pending: &ProbeChunk, pass: Option<&BooleanBuffer>) -> Result<JoinOutput> {
+    fn inner_output(
+        &mut self,
+        pending: &ProbeChunk,
+        pass: Option<&BooleanBuffer>,
+    ) -> Result<JoinOutput> {
         let mut out = JoinOutput::new(self.unpaired);
-        (out.own, out.other) = (std::mem::take(&mut self.pairs.own), std::mem::take(&mut self.pairs.other));
+        (out.own, out.other) =
+            (std::mem::take(&mut self.pairs.own), std::mem::take(&mut self.pairs.other));
         if let Some(pass) = pass {
             out.own = pass.set_indices().map(|k| out.own[k]).collect();
             out.other = pass.set_indices().map(|k| out.other[k]).collect();
         }
         let weights = self.sides[1 - pending.port].rows.weights();
-        let product = |(own, other): (&u32, &u32)| pending.chunk.weight(*own as usize).checked_mul(weights[*other as usize]);
-        out.weights = out.own.iter().zip(&out.other).map(product).collect::<Option<_>>().ok_or_else(overflow)?;
+        let product = |(own, other): (&u32, &u32)| {
+            pending.chunk.weight(*own as usize).checked_mul(weights[*other as usize])
+        };
+        out.weights = out
+            .own
+            .iter()
+            .zip(&out.other)
+            .map(product)
+            .collect::<Option<_>>()
+            .ok_or_else(overflow)?;
         Ok(out)
     }
 
     /// Joined rows, padded rows of the other side whose match status changed, and padded rows of the chunk.
-    fn outer_output(&mut self, pending: &mut ProbeChunk, first: usize, pass: Option<&BooleanBuffer>) -> Result<JoinOutput> {
+    fn outer_output(
+        &mut self,
+        pending: &mut ProbeChunk,
+        first: usize,
+        pass: Option<&BooleanBuffer>,
+    ) -> Result<JoinOutput> {
         let mut out = JoinOutput::new(self.unpaired);
         let (left, right) = self.sides.split_at_mut(1);
-        let (own_side, other_side) = if pending.port == 0 { (&mut left[0], &mut right[0]) } else { (&mut right[0], &mut left[0]) };
+        let (own_side, other_side) = if pending.port == 0 {
+            (&mut left[0], &mut right[0])
+        } else {
+            (&mut right[0], &mut left[0])
+        };
         let mut k = 0;
         // The row at the cursor is not complete, unless the cursor is at the end.
         for row in first..(pending.cursor.row + 1).min(pending.slots.len()) {
@@ -325,9 +412,14 @@ impl HashJoin {
                 if pass.is_none_or(|p| p.value(k)) {
                     let other_weight = other_side.rows.weight(other);
                     if self.paired {
-                        out.push(row as u32, other, weight.checked_mul(other_weight).ok_or_else(overflow)?);
+                        out.push(
+                            row as u32,
+                            other,
+                            weight.checked_mul(other_weight).ok_or_else(overflow)?,
+                        );
                     }
-                    pending.partial = pending.partial.checked_add(other_weight).ok_or_else(overflow)?;
+                    pending.partial =
+                        pending.partial.checked_add(other_weight).ok_or_else(overflow)?;
                     if let Some(matched) = &mut other_side.matched {
                         let count = &mut matched[other as usize];
                         let old = *count;
@@ -360,24 +452,49 @@ impl HashJoin {
         let weights = if weights.iter().all(|w| *w == 1) { None } else { Some(weights.as_slice()) };
         self.sides[port].insert(&mut self.keys, &columns, weights, &slots, true, &mut numbers)?;
         self.note_loaded(port, &numbers);
-        self.note_added(port, &rows.rows.project(&(0..columns.len()).collect::<Vec<_>>())?, &slots, &numbers, cx)
+        self.note_added(
+            port,
+            &rows.rows.project(&(0..columns.len()).collect::<Vec<_>>())?,
+            &slots,
+            &numbers,
+            cx,
+        )
     }
 
     /// Updates the band index and the skew detector for rows added to a side.
-    fn note_added(&mut self, port: usize, rows: &RecordBatch, slots: &[u32], numbers: &[u32], cx: &mut OpContext) -> Result<()> {
+    fn note_added(
+        &mut self,
+        port: usize,
+        rows: &RecordBatch,
+        slots: &[u32],
+        numbers: &[u32],
+        cx: &mut OpContext,
+    ) -> Result<()> {
         self.sides[port].put_in_order(rows.columns(), slots, numbers)?;
         let side = &self.sides[port];
-        let Some((count, row)) = slots.iter().map(|slot| side.count(self.keys.record(*slot))).zip(0..).max() else { return Ok(()) };
-        self.skew.note_key(count.into(), || side.memory_bytes() / side.rows.live().max(1), (rows, row, &self.key_columns[port]), cx)
+        let Some((count, row)) =
+            slots.iter().map(|slot| side.count(self.keys.record(*slot))).zip(0..).max()
+        else {
+            return Ok(());
+        };
+        self.skew.note_key(
+            count.into(),
+            || side.memory_bytes() / side.rows.live().max(1),
+            (rows, row, &self.key_columns[port]),
+            cx,
+        )
     }
 
     /// A cursor for probing the other side with these rows.
     fn cursor(&mut self, port: usize, chunk: &Chunk, slots: &[u32]) -> Result<ProbeCursor> {
         let mut is_ordered = false;
-        for slot in slots.iter().take(if self.sides[port].band.is_some() { usize::MAX } else { 0 }) {
+        for slot in slots.iter().take(if self.sides[port].band.is_some() { usize::MAX } else { 0 })
+        {
             is_ordered |= self.sides[1 - port].note_probe(*slot, self.keys.record(*slot))?;
         }
-        let Some(band) = self.sides[port].band.as_ref().filter(|_| is_ordered) else { return Ok(ProbeCursor::default()) };
+        let Some(band) = self.sides[port].band.as_ref().filter(|_| is_ordered) else {
+            return Ok(ProbeCursor::default());
+        };
         let (intervals, is_complete) = band.intervals(chunk.batch().columns(), true)?;
         Ok(if is_complete { ProbeCursor::new(intervals) } else { ProbeCursor::default() })
     }
@@ -396,19 +513,34 @@ impl HashJoin {
             let schema: Vec<_> = columns
                 .iter()
                 .enumerate()
-                .map(|(i, c)| arrow::datatypes::Field::new(format!("c{i}"), c.data_type().clone(), true))
+                .map(|(i, c)| {
+                    arrow::datatypes::Field::new(format!("c{i}"), c.data_type().clone(), true)
+                })
                 .collect();
-            let batch = RecordBatch::try_new(Arc::new(arrow::datatypes::Schema::new(schema)), columns)?;
+            let batch =
+                RecordBatch::try_new(Arc::new(arrow::datatypes::Schema::new(schema)), columns)?;
             let chunk = Chunk::append_only(batch);
             let mut slots = Vec::new();
-            self.keys.find_or_insert(&self.key_arrays(port, chunk.batch().columns()), part.len(), &mut slots)?;
+            self.keys.find_or_insert(
+                &self.key_arrays(port, chunk.batch().columns()),
+                part.len(),
+                &mut slots,
+            )?;
             let mut cursor = self.cursor(port, &chunk, &slots)?;
             while cursor.row < part.len() {
-                self.pairs.collect(&mut cursor, &slots, &self.keys, &self.sides[1 - port], PAIRS, part.len());
+                self.pairs.collect(
+                    &mut cursor,
+                    &slots,
+                    &self.keys,
+                    &self.sides[1 - port],
+                    PAIRS,
+                    part.len(),
+                );
                 // Errors of the condition were recorded when the rows were first joined.
                 let pass = self.passing(port, &chunk, &mut OpContext::default())?;
                 let (left, right) = self.sides.split_at_mut(1);
-                let (own_side, other_side) = if port == 0 { (&mut left[0], &right[0]) } else { (&mut right[0], &left[0]) };
+                let (own_side, other_side) =
+                    if port == 0 { (&mut left[0], &right[0]) } else { (&mut right[0], &left[0]) };
                 let Some(matched) = &mut own_side.matched else { return Ok(()) };
                 for (k, (own, other)) in self.pairs.own.iter().zip(&self.pairs.other).enumerate() {
                     if pass.as_ref().is_none_or(|p| p.value(k)) {
@@ -423,11 +555,24 @@ impl HashJoin {
 
 impl HashJoin {
     /// Starts joining a chunk whose keys are resident.
-    fn begin(&mut self, port: usize, chunk: Chunk, slots: Vec<u32>, cx: &mut OpContext) -> Result<()> {
+    fn begin(
+        &mut self,
+        port: usize,
+        chunk: Chunk,
+        slots: Vec<u32>,
+        cx: &mut OpContext,
+    ) -> Result<()> {
         self.known.mark_resident(&slots);
         self.note_blind_writes(port, &slots);
         let mut numbers = Vec::new();
-        self.sides[port].insert(&mut self.keys, chunk.batch().columns(), chunk.weights(), &slots, false, &mut numbers)?;
+        self.sides[port].insert(
+            &mut self.keys,
+            chunk.batch().columns(),
+            chunk.weights(),
+            &slots,
+            false,
+            &mut numbers,
+        )?;
         self.note_added(port, chunk.batch(), &slots, &numbers, cx)?;
         self.skew.note_input(slots.len());
         let cursor = self.cursor(port, &chunk, &slots)?;
@@ -460,7 +605,9 @@ impl HashJoin {
 
 /// Positions for `take`: `NIL` is NULL.
 pub(crate) fn positions(rows: &[u32]) -> UInt32Array {
-    let nulls = rows.contains(&NIL).then(|| NullBuffer::new(BooleanBuffer::collect_bool(rows.len(), |i| rows[i] != NIL)));
+    let nulls = rows
+        .contains(&NIL)
+        .then(|| NullBuffer::new(BooleanBuffer::collect_bool(rows.len(), |i| rows[i] != NIL)));
     let values = rows.iter().map(|r| if *r == NIL { 0 } else { *r }).collect::<Vec<_>>();
     UInt32Array::new(values.into(), nulls)
 }
@@ -488,7 +635,11 @@ impl Operator for HashJoin {
                         return Ok(OperatorStep::Emit(chunk));
                     }
                 }
-                let cancelled = pending.numbers.iter().zip(&pending.slots).filter(|(number, _)| **number == NIL);
+                let cancelled = pending
+                    .numbers
+                    .iter()
+                    .zip(&pending.slots)
+                    .filter(|(number, _)| **number == NIL);
                 self.drop_unused_keys(cancelled.map(|(_, slot)| *slot));
             }
             if let Some((port, chunk)) = self.ready.pop_front() {
@@ -510,7 +661,8 @@ impl Operator for HashJoin {
     }
 
     fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
-        self.is_partly_resident |= self.phase == JoinPhase::Loading && !self.is_fully_resident && !rows.last;
+        self.is_partly_resident |=
+            self.phase == JoinPhase::Loading && !self.is_fully_resident && !rows.last;
         self.load(&rows, cx)
     }
 
@@ -544,6 +696,10 @@ impl Operator for HashJoin {
 
     fn memory_bytes(&self) -> usize {
         let sides: usize = self.sides.iter().map(JoinSideState::memory_bytes).sum();
-        self.keys.memory_bytes() + sides + self.known.memory_bytes() + size_of_val(&self.unread[..]) + self.waiting.memory_bytes()
+        self.keys.memory_bytes()
+            + sides
+            + self.known.memory_bytes()
+            + size_of_val(&self.unread[..])
+            + self.waiting.memory_bytes()
     }
 }

@@ -54,14 +54,27 @@ pub struct CandidatePairs {
 
 impl CandidatePairs {
     /// Collects up to `limit` pairs from the cursor on, and ends after `rows` rows at the latest. All rows before the cursor's are then complete.
-    pub fn collect(&mut self, cursor: &mut ProbeCursor, slots: &[u32], keys: &KeyTable, other: &JoinSideState, limit: usize, rows: usize) {
+    pub fn collect(
+        &mut self,
+        cursor: &mut ProbeCursor,
+        slots: &[u32],
+        keys: &KeyTable,
+        other: &JoinSideState,
+        limit: usize,
+        rows: usize,
+    ) {
         self.own.clear();
         self.other.clear();
         let end = slots.len().min(cursor.row + rows);
         while cursor.row < end {
-            let mut at = cursor.at.take().unwrap_or_else(|| cursor.begin(slots[cursor.row], keys, other));
+            let mut at =
+                cursor.at.take().unwrap_or_else(|| cursor.begin(slots[cursor.row], keys, other));
             if !cursor.queued.is_empty() {
-                self.other.extend(cursor.queued.drain(cursor.queued.len().saturating_sub(limit - self.own.len())..));
+                self.other.extend(
+                    cursor
+                        .queued
+                        .drain(cursor.queued.len().saturating_sub(limit - self.own.len())..),
+                );
                 self.own.resize(self.other.len(), cursor.row as u32);
                 if !cursor.queued.is_empty() {
                     cursor.at = Some(NIL);
@@ -95,18 +108,32 @@ pub struct ResidualPredicate {
 impl ResidualPredicate {
     /// The condition over left columns followed by right columns.
     pub fn new(expr: &Expr, left: &Schema, right: &Schema) -> Result<Self> {
-        let both = Schema::new(left.fields().iter().chain(right.fields()).cloned().collect::<Vec<_>>());
+        let both =
+            Schema::new(left.fields().iter().chain(right.fields()).cloned().collect::<Vec<_>>());
         let (compiled, columns) = CompiledExpr::compile_narrow(&expr.bytes, &both)?;
-        let fields = columns.iter().map(|c| both.field(*c).clone().with_nullable(true)).collect::<Vec<_>>();
-        Ok(ResidualPredicate { expr: compiled, text: expr.text.clone(), columns, schema: Arc::new(Schema::new(fields)) })
+        let fields =
+            columns.iter().map(|c| both.field(*c).clone().with_nullable(true)).collect::<Vec<_>>();
+        Ok(ResidualPredicate {
+            expr: compiled,
+            text: expr.text.clone(),
+            columns,
+            schema: Arc::new(Schema::new(fields)),
+        })
     }
 
     /// Which pairs pass; `columns` are those that it reads. Also returns the batch, for error records.
-    pub fn evaluate(&self, columns: Vec<ArrayRef>, pairs: usize, errors: &mut Vec<RowError>) -> Result<(BooleanBuffer, RecordBatch)> {
+    pub fn evaluate(
+        &self,
+        columns: Vec<ArrayRef>,
+        pairs: usize,
+        errors: &mut Vec<RowError>,
+    ) -> Result<(BooleanBuffer, RecordBatch)> {
         let options = RecordBatchOptions::new().with_row_count(Some(pairs));
         let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?;
         let mask = self.expr.evaluate(&batch, errors)?;
-        let mask = mask.as_boolean_opt().ok_or_else(|| Error::internal(format!("the condition {} is not boolean", self.text)))?;
+        let mask = mask.as_boolean_opt().ok_or_else(|| {
+            Error::internal(format!("the condition {} is not boolean", self.text))
+        })?;
         let pass = match mask.nulls() {
             Some(nulls) => mask.values() & nulls.inner(),
             None => mask.values().clone(),

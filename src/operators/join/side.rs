@@ -100,7 +100,9 @@ impl JoinSideState {
     /// The rows of a key.
     pub fn chain(&self, record: &[u64]) -> impl Iterator<Item = u32> {
         let linked = |row: u32| Some(row).filter(|row| *row != NIL);
-        std::iter::successors(linked(self.head(record)), move |row| linked(self.next[*row as usize]))
+        std::iter::successors(linked(self.head(record)), move |row| {
+            linked(self.next[*row as usize])
+        })
     }
 
     /// Counts a probe and indexes the key if it has become hot. Returns whether the key is in the band index.
@@ -115,9 +117,19 @@ impl JoinSideState {
     }
 
     /// Adds rows to the band index if their keys are indexed.
-    pub fn put_in_order(&mut self, columns: &[ArrayRef], slots: &[u32], numbers: &[u32]) -> Result<()> {
-        let Some(band) = self.band.as_mut().filter(|band| slots.iter().any(|slot| band.has(*slot))) else { return Ok(()) };
-        for ((slot, row), interval) in slots.iter().zip(numbers).zip(band.intervals(columns, false)?.0) {
+    pub fn put_in_order(
+        &mut self,
+        columns: &[ArrayRef],
+        slots: &[u32],
+        numbers: &[u32],
+    ) -> Result<()> {
+        let Some(band) = self.band.as_mut().filter(|band| slots.iter().any(|slot| band.has(*slot)))
+        else {
+            return Ok(());
+        };
+        for ((slot, row), interval) in
+            slots.iter().zip(numbers).zip(band.intervals(columns, false)?.0)
+        {
             if *row != NIL && self.rows.is_live(*row) && band.has(*slot) {
                 band.add(*slot, *row, interval);
             }
@@ -155,13 +167,19 @@ impl JoinSideState {
                     self.table.desc.name
                 )));
             }
-            numbers.iter().zip(slots).for_each(|(row, slot)| self.link(keys.record_mut(*slot), *row));
+            numbers
+                .iter()
+                .zip(slots)
+                .for_each(|(row, slot)| self.link(keys.record_mut(*slot), *row));
             return Ok(());
         };
         let is_lazy = self.has_stream_key && weights.is_none();
         let mut result = if is_lazy { Ok(()) } else { self.index_keys(&mut unique, keys, slots) };
         if is_lazy && unique.index.len() == 0 {
-            numbers.iter().zip(slots).for_each(|(row, slot)| self.link(keys.record_mut(*slot), *row));
+            numbers
+                .iter()
+                .zip(slots)
+                .for_each(|(row, slot)| self.link(keys.record_mut(*slot), *row));
         } else if result.is_ok() {
             result = self.merge(&mut unique, keys, columns, slots, numbers, is_lazy);
         }
@@ -177,7 +195,12 @@ impl JoinSideState {
     }
 
     /// Indexes the rows that these keys already have.
-    fn index_keys(&mut self, unique: &mut WholeRowIndex, keys: &mut KeyTable, slots: &[u32]) -> Result<()> {
+    fn index_keys(
+        &mut self,
+        unique: &mut WholeRowIndex,
+        keys: &mut KeyTable,
+        slots: &[u32],
+    ) -> Result<()> {
         if unique.index.len() + slots.len() == self.rows.live() {
             return Ok(());
         }
@@ -194,7 +217,14 @@ impl JoinSideState {
         let row_bytes = self.rows.memory_bytes() / self.rows.capacity().max(1);
         let step = (eddyline_expr::memory::batch_bytes() / row_bytes.max(1)).clamp(1, super::PAIRS);
         for (rows, owners) in rows.chunks(step).zip(owners.chunks(step)) {
-            self.merge(unique, keys, &self.rows.gather_all(rows)?, owners, &mut rows.to_vec(), false)?;
+            self.merge(
+                unique,
+                keys,
+                &self.rows.gather_all(rows)?,
+                owners,
+                &mut rows.to_vec(),
+                false,
+            )?;
             let copies = rows.iter().filter(|row| !unique.has(**row));
             copies.for_each(|row| self.band.iter_mut().for_each(|band| band.remove(*row)));
         }
@@ -240,8 +270,11 @@ impl JoinSideState {
                     self.link(record, new);
                 }
                 ProbeResult::Number(old) => {
-                    let weight =
-                        self.rows.weight(old).checked_add(self.rows.weight(new)).ok_or_else(|| Error::internal("weight overflow"))?;
+                    let weight = self
+                        .rows
+                        .weight(old)
+                        .checked_add(self.rows.weight(new))
+                        .ok_or_else(|| Error::internal("weight overflow"))?;
                     self.rows.forget_copy(new, old);
                     self.rows.set_weight(old, weight);
                     *number = old;
@@ -286,7 +319,8 @@ impl JoinSideState {
     /// Evicts all rows except those of the `kept` keys, which are renumbered 0, 1, ... in order. Returns the first row of each key.
     /// Requires that nothing has changed since the last checkpoint.
     pub fn keep(&mut self, keys: &KeyTable, kept: &[u32]) -> Result<Vec<u32>> {
-        let (mut rows, mut heads, mut next, mut slots) = (Vec::new(), Vec::with_capacity(kept.len()), Vec::new(), Vec::new());
+        let (mut rows, mut heads, mut next, mut slots) =
+            (Vec::new(), Vec::with_capacity(kept.len()), Vec::new(), Vec::new());
         for (number, slot) in kept.iter().enumerate() {
             let mut row = self.head(keys.record(*slot));
             heads.push(if row == NIL { NIL } else { rows.len() as u32 });
@@ -303,12 +337,19 @@ impl JoinSideState {
             *matched = rows.iter().map(|row| matched[*row as usize]).collect();
         }
         if let Some(unique) = &mut self.unique {
-            let indexed: Vec<usize> = (0..rows.len()).filter(|row| unique.has(rows[*row])).collect();
+            let indexed: Vec<usize> =
+                (0..rows.len()).filter(|row| unique.has(rows[*row])).collect();
             let unset = vec![NIL; indexed.last().map_or(0, |last| last + 1)];
-            let mut other = WholeRowIndex { slot: unset.clone(), previous: unset.clone(), hashes: unset, ..WholeRowIndex::default() };
+            let mut other = WholeRowIndex {
+                slot: unset.clone(),
+                previous: unset.clone(),
+                hashes: unset,
+                ..WholeRowIndex::default()
+            };
             other.index.reserve(indexed.len());
             for (row, next) in indexed.into_iter().map(|row| (row, &next[row])) {
-                (other.slot[row], other.hashes[row]) = (slots[row], unique.hashes[rows[row] as usize]);
+                (other.slot[row], other.hashes[row]) =
+                    (slots[row], unique.hashes[rows[row] as usize]);
                 other.index.insert(other.hashes[row], row as u32);
                 if *next != NIL {
                     other.previous[*next as usize] = row as u32;
@@ -323,7 +364,8 @@ impl JoinSideState {
     /// Removes the rows that have expired. Returns the keys that have lost their last row on this side.
     pub fn expire(&mut self, keys: &mut KeyTable, rule: &ExpiryRule<'_>) -> Result<Vec<u32>> {
         let mut gone = self.rows.live_rows();
-        let mut expired = rule.select(gone.len(), true, &|column| self.rows.gather(column, &gone))?.into_iter();
+        let mut expired =
+            rule.select(gone.len(), true, &|column| self.rows.gather(column, &gone))?.into_iter();
         gone.retain(|_| expired.next() == Some(true));
         let columns = self.key_columns.iter().map(|column| self.rows.gather(*column, &gone));
         let mut slots = Vec::new();
@@ -341,7 +383,10 @@ impl JoinSideState {
             while row != NIL {
                 let next = self.next[row as usize];
                 if self.rows.is_live(row) {
-                    self.unique.iter_mut().filter(|unique| unique.has(row)).for_each(|unique| unique.previous[row as usize] = previous);
+                    self.unique
+                        .iter_mut()
+                        .filter(|unique| unique.has(row))
+                        .for_each(|unique| unique.previous[row as usize] = previous);
                     previous = row;
                 } else if previous == NIL {
                     self.set_head(keys.record_mut(*slot), next);
@@ -363,7 +408,9 @@ impl JoinSideState {
     /// Bytes of memory held.
     pub fn memory_bytes(&self) -> usize {
         let unique = self.unique.as_ref().map_or(0, |u| {
-            u.index.memory_bytes() + (u.hashes.capacity() + u.previous.capacity() + u.slot.capacity()) * 4 + u.scratch.capacity() * 8
+            u.index.memory_bytes()
+                + (u.hashes.capacity() + u.previous.capacity() + u.slot.capacity()) * 4
+                + u.scratch.capacity() * 8
         });
         self.band.as_ref().map_or(0, BandIndex::memory_bytes)
             + self.rows.memory_bytes()

@@ -31,26 +31,55 @@ pub struct SkewDetector {
 pub type JoinKeyRef<'a> = (&'a RecordBatch, usize, &'a [usize]);
 
 impl SkewDetector {
-    fn report(&mut self, which: usize, (rows, bytes): (u64, u64), (batch, row, columns): JoinKeyRef<'_>, cx: &mut OpContext) -> Result<()> {
+    fn report(
+        &mut self,
+        which: usize,
+        (rows, bytes): (u64, u64),
+        (batch, row, columns): JoinKeyRef<'_>,
+        cx: &mut OpContext,
+    ) -> Result<()> {
         let is_fatal = cx.exceeded_memory_limit.is_some_and(|limit| bytes > limit / 8);
         if !is_fatal && rows < 4 * self.reported[which] {
             return Ok(());
         }
         let key = row_errors::row_json(&batch.project(columns)?, row).unwrap_or_default();
-        let message = [format!("the join key {key} has {rows} rows"), format!("the join key {key} multiplies one epoch's rows to {rows}")];
+        let message = [
+            format!("the join key {key} has {rows} rows"),
+            format!("the join key {key} multiplies one epoch's rows to {rows}"),
+        ];
         if is_fatal {
             let hint = "Filter the key out, join by more columns, or raise --memory-limit.";
-            return Err(Error::user(SqlState::OUT_OF_MEMORY, format!("{}, more than fit in memory", message[which])).with_hint(hint));
+            return Err(Error::user(
+                SqlState::OUT_OF_MEMORY,
+                format!("{}, more than fit in memory", message[which]),
+            )
+            .with_hint(hint));
         }
         self.reported[which] = rows;
         let (kind, sqlstate, message) = (SKEW.into(), "01000".into(), message[which].clone());
-        cx.errors.push(ErrorRecord { kind, row: Some(key), sqlstate, message, ..ErrorRecord::default() });
+        cx.errors.push(ErrorRecord {
+            kind,
+            row: Some(key),
+            sqlstate,
+            message,
+            ..ErrorRecord::default()
+        });
         Ok(())
     }
 
     /// Notes that a key has `rows` rows, of `row_bytes` each.
-    pub fn note_key(&mut self, rows: u64, row_bytes: impl FnOnce() -> usize, key: JoinKeyRef<'_>, cx: &mut OpContext) -> Result<()> {
-        if rows < KEY_ROWS { Ok(()) } else { self.report(0, (rows, rows * row_bytes() as u64), key, cx) }
+    pub fn note_key(
+        &mut self,
+        rows: u64,
+        row_bytes: impl FnOnce() -> usize,
+        key: JoinKeyRef<'_>,
+        cx: &mut OpContext,
+    ) -> Result<()> {
+        if rows < KEY_ROWS {
+            Ok(())
+        } else {
+            self.report(0, (rows, rows * row_bytes() as u64), key, cx)
+        }
     }
 
     pub fn note_input(&mut self, rows: usize) {
@@ -58,7 +87,12 @@ impl SkewDetector {
     }
 
     /// Notes output rows, of which the last came from this key.
-    pub fn note_output(&mut self, rows: usize, key: JoinKeyRef<'_>, cx: &mut OpContext) -> Result<()> {
+    pub fn note_output(
+        &mut self,
+        rows: usize,
+        key: JoinKeyRef<'_>,
+        cx: &mut OpContext,
+    ) -> Result<()> {
         self.output_rows += rows as u64;
         if self.output_rows < OUTPUT_ROWS.max(FANOUT * self.input_rows) {
             return Ok(());

@@ -4,7 +4,9 @@
 
 use crate::state::consolidation::ConsolidatedChunk;
 use crate::state::write::StateTable;
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int32Array, RecordBatch, UInt32Array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int32Array, RecordBatch, UInt32Array,
+};
 use arrow::compute::{filter_record_batch, take_record_batch};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::table::KeyColumn;
@@ -32,12 +34,34 @@ fn vnode_of(key: &[u8]) -> u16 {
 
 impl StreamedTable {
     /// For a stream of these `columns` of the table.
-    pub fn new(table: &TableDesc, columns: &[usize], schema: &SchemaRef, progress: TableDesc) -> Result<Self> {
-        let place = |key: &KeyColumn| Some(KeyColumn { column: columns.iter().position(|at| *at == key.column)?, ..*key });
-        let key =
-            table.key.iter().map(place).collect::<Option<_>>().ok_or_else(|| Error::internal("an index is streamed without its key"))?;
-        let keys = StateTable::new(TableDesc { schema: crate::row_errors::nullable(schema), key, ..table.clone() })?;
-        Ok(StreamedTable { keys, progress, positions: BTreeMap::new(), unsaved: BTreeSet::new(), changes: Vec::new(), net: None })
+    pub fn new(
+        table: &TableDesc,
+        columns: &[usize],
+        schema: &SchemaRef,
+        progress: TableDesc,
+    ) -> Result<Self> {
+        let place = |key: &KeyColumn| {
+            Some(KeyColumn { column: columns.iter().position(|at| *at == key.column)?, ..*key })
+        };
+        let key = table
+            .key
+            .iter()
+            .map(place)
+            .collect::<Option<_>>()
+            .ok_or_else(|| Error::internal("an index is streamed without its key"))?;
+        let keys = StateTable::new(TableDesc {
+            schema: crate::row_errors::nullable(schema),
+            key,
+            ..table.clone()
+        })?;
+        Ok(StreamedTable {
+            keys,
+            progress,
+            positions: BTreeMap::new(),
+            unsaved: BTreeSet::new(),
+            changes: Vec::new(),
+            net: None,
+        })
     }
 
     pub fn progress_table(&self) -> TableId {
@@ -45,7 +69,14 @@ impl StreamedTable {
     }
 
     pub fn load(&mut self, progress: &RecordBatch) {
-        self.positions.extend(progress.column(1).as_binary::<i32>().iter().flatten().map(|key| (vnode_of(key), key.to_vec())));
+        self.positions.extend(
+            progress
+                .column(1)
+                .as_binary::<i32>()
+                .iter()
+                .flatten()
+                .map(|key| (vnode_of(key), key.to_vec())),
+        );
     }
 
     fn is_streamed(&self, key: &[u8]) -> bool {
@@ -65,18 +96,31 @@ impl StreamedTable {
 
     /// The rows that the epoch has retracted. To be called before [`StreamedTable::unchanged`].
     pub fn retracted(&mut self) -> Result<RecordBatch> {
-        let net = self.net.insert(ConsolidatedChunk::of(&self.keys, &self.keys.desc.schema, std::mem::take(&mut self.changes))?);
-        let rows = UInt32Array::from_iter_values(net.order.iter().filter(|left| left.weight < 0).map(|left| left.row));
+        let net = self.net.insert(ConsolidatedChunk::of(
+            &self.keys,
+            &self.keys.desc.schema,
+            std::mem::take(&mut self.changes),
+        )?);
+        let rows = UInt32Array::from_iter_values(
+            net.order.iter().filter(|left| left.weight < 0).map(|left| left.row),
+        );
         Ok(take_record_batch(net.rows.batch(), &rows)?)
     }
 
     /// Those rows of the table that were streamed before the epoch.
     pub fn unchanged(&self, found: &RecordBatch) -> Result<RecordBatch> {
         let is_changed = |key: &[u8]| {
-            self.net.as_ref().is_some_and(|net| net.order.binary_search_by(|left| net.keys.value(left.row as usize).cmp(key)).is_ok())
+            self.net.as_ref().is_some_and(|net| {
+                net.order
+                    .binary_search_by(|left| net.keys.value(left.row as usize).cmp(key))
+                    .is_ok()
+            })
         };
         let keys = self.keys.keys(found.columns(), found.num_rows())?;
-        let is_old: BooleanArray = keys.iter().map(|key| key.map(|key| self.is_streamed(key) && !is_changed(key))).collect();
+        let is_old: BooleanArray = keys
+            .iter()
+            .map(|key| key.map(|key| self.is_streamed(key) && !is_changed(key)))
+            .collect();
         Ok(filter_record_batch(found, &is_old)?)
     }
 
@@ -87,12 +131,23 @@ impl StreamedTable {
             return Ok(None);
         }
         let vnodes = std::mem::take(&mut self.unsaved);
-        let column: ArrayRef = Arc::new(Int32Array::from_iter_values(vnodes.iter().map(|vnode| i32::from(*vnode))));
-        let plain = self.progress.key_codec()?.codec().encode(std::slice::from_ref(&column), column.len())?;
-        let keys =
-            BinaryArray::from_iter_values(vnodes.iter().enumerate().map(|(at, vnode)| [&vnode.to_be_bytes(), plain.value(at)].concat()));
-        let positions = BinaryArray::from_iter_values(vnodes.iter().map(|vnode| &self.positions[vnode]));
-        let rows = RecordBatch::try_new(self.progress.schema.clone(), vec![column, Arc::new(positions)])?;
+        let column: ArrayRef =
+            Arc::new(Int32Array::from_iter_values(vnodes.iter().map(|vnode| i32::from(*vnode))));
+        let plain = self
+            .progress
+            .key_codec()?
+            .codec()
+            .encode(std::slice::from_ref(&column), column.len())?;
+        let keys = BinaryArray::from_iter_values(
+            vnodes
+                .iter()
+                .enumerate()
+                .map(|(at, vnode)| [&vnode.to_be_bytes(), plain.value(at)].concat()),
+        );
+        let positions =
+            BinaryArray::from_iter_values(vnodes.iter().map(|vnode| &self.positions[vnode]));
+        let rows =
+            RecordBatch::try_new(self.progress.schema.clone(), vec![column, Arc::new(positions)])?;
         Ok(Some(TableWrite { table: self.progress.id, keys, rows, tombstones: None }))
     }
 

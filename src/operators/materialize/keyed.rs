@@ -27,7 +27,13 @@ pub struct KeyedMaterializer {
 impl KeyedMaterializer {
     /// A writer of the given table.
     pub fn new(desc: TableDesc) -> Result<Self> {
-        Ok(KeyedMaterializer { table: StateTable::new(desc)?, pending: None, epoch: Vec::new(), epoch_rows: 0, limit: CONSOLIDATE_ROWS })
+        Ok(KeyedMaterializer {
+            table: StateTable::new(desc)?,
+            pending: None,
+            epoch: Vec::new(),
+            epoch_rows: 0,
+            limit: CONSOLIDATE_ROWS,
+        })
     }
 
     fn net(&mut self) -> Result<ConsolidatedChunk> {
@@ -76,7 +82,11 @@ impl KeyedMaterializer {
             return Ok(None);
         }
         let picks = UInt32Array::from(picks);
-        let keys = compute::take(&keys, &picks, None)?.as_any().downcast_ref::<BinaryArray>().expect("take keeps the type").clone();
+        let keys = compute::take(&keys, &picks, None)?
+            .as_any()
+            .downcast_ref::<BinaryArray>()
+            .expect("take keeps the type")
+            .clone();
         let batch = compute::take_record_batch(rows.batch(), &picks)?;
         let batch = self.table.batch(batch.columns().to_vec(), picks.len())?;
         let tombstones = deleted.contains(&true).then(|| BooleanArray::from(deleted));
@@ -85,7 +95,11 @@ impl KeyedMaterializer {
 
     fn not_unique(&self, rows: &Chunk, row: u32) -> Error {
         let row = crate::row_errors::row_json(rows.batch(), row as usize).unwrap_or_default();
-        Error::internal(format!("table {} would hold more than one row of a key", self.table.desc.name)).with_detail(row)
+        Error::internal(format!(
+            "table {} would hold more than one row of a key",
+            self.table.desc.name
+        ))
+        .with_detail(row)
     }
 }
 
@@ -108,7 +122,10 @@ impl Operator for KeyedMaterializer {
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
-        Err(Error::internal(format!("table {} was loaded and its writer keeps no state", rows.table)))
+        Err(Error::internal(format!(
+            "table {} was loaded and its writer keeps no state",
+            rows.table
+        )))
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {

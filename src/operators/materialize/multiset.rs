@@ -44,7 +44,10 @@ impl MultisetMaterializer {
     /// A writer of the given table, whose last column is the multiplicity.
     pub fn new(desc: TableDesc) -> Result<Self> {
         let fields = desc.schema.fields();
-        let types: Vec<DataType> = fields[..fields.len().saturating_sub(1)].iter().map(|f| f.data_type().clone()).collect();
+        let types: Vec<DataType> = fields[..fields.len().saturating_sub(1)]
+            .iter()
+            .map(|f| f.data_type().clone())
+            .collect();
         let rows = KeyTable::new(&types, 2)?;
         Ok(MultisetMaterializer {
             table: StateTable::new(desc)?,
@@ -59,11 +62,20 @@ impl MultisetMaterializer {
         })
     }
 
-    fn add(&mut self, columns: &[ArrayRef], count: usize, weight: impl Fn(usize) -> i64, load: bool) -> Result<()> {
+    fn add(
+        &mut self,
+        columns: &[ArrayRef],
+        count: usize,
+        weight: impl Fn(usize) -> i64,
+        load: bool,
+    ) -> Result<()> {
         self.rows.find_or_insert(columns, count, &mut self.slots)?;
         for (i, slot) in self.slots.iter().enumerate() {
             let record = self.rows.record_mut(*slot);
-            record[COUNT] = (record[COUNT] as i64).checked_add(weight(i)).ok_or_else(|| Error::internal("weight overflow"))? as u64;
+            record[COUNT] = (record[COUNT] as i64)
+                .checked_add(weight(i))
+                .ok_or_else(|| Error::internal("weight overflow"))?
+                as u64;
             if record[FLAGS] == 0 && !load && !self.resident {
                 self.unknown.push(*slot);
             }
@@ -113,7 +125,11 @@ impl Operator for MultisetMaterializer {
 
     fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
         if !std::mem::replace(&mut self.loaded, true) {
-            return Ok(OperatorStep::Need(vec![StateRequest::Read { table: self.table.desc.id, position: None, limit: FIRST_ROWS }]));
+            return Ok(OperatorStep::Need(vec![StateRequest::Read {
+                table: self.table.desc.id,
+                position: None,
+                limit: FIRST_ROWS,
+            }]));
         }
         if !self.unknown.is_empty() {
             let unknown = std::mem::take(&mut self.unknown);

@@ -125,7 +125,10 @@ impl OverwriteMaterializer {
     /// Makes the rows up to the first TRUNCATE the input.
     fn accept(&mut self, chunk: Chunk) {
         let weights = chunk.weights().filter(|_| self.partial.is_some()).unwrap_or_default();
-        (self.input, self.rest) = match weights.iter().position(|weight| *weight == action::TRUNCATE) {
+        (self.input, self.rest) = match weights
+            .iter()
+            .position(|weight| *weight == action::TRUNCATE)
+        {
             None => (Some(chunk), None),
             Some(0) => {
                 self.truncation = Some(TruncatePhase::Reading(None));
@@ -140,11 +143,17 @@ impl OverwriteMaterializer {
         match truncation {
             TruncatePhase::Reading(position) if !self.resident => {
                 self.truncation = Some(TruncatePhase::Reading(position.clone()));
-                return Ok(Some(StateRequest::Read { table: self.table.desc.id, position, limit: FIRST_ROWS }));
+                return Ok(Some(StateRequest::Read {
+                    table: self.table.desc.id,
+                    position,
+                    limit: FIRST_ROWS,
+                }));
             }
             TruncatePhase::Reading(_) => {
                 let records = self.keys.words().chunks_exact(self.keys.stride());
-                self.truncation = Some(TruncatePhase::Deleting(records.filter(|r| has_row(r)).map(|r| r[ROW] as u32 - 1).collect()));
+                self.truncation = Some(TruncatePhase::Deleting(
+                    records.filter(|r| has_row(r)).map(|r| r[ROW] as u32 - 1).collect(),
+                ));
             }
             TruncatePhase::Deleting(left) if left.is_empty() => {}
             TruncatePhase::Deleting(mut left) => {
@@ -163,8 +172,12 @@ impl OverwriteMaterializer {
         self.truncation = Some(TruncatePhase::Reading(last_key.map(<[u8]>::to_vec)));
         self.resident = page.last;
         let slots = self.slots(page.rows.columns(), page.rows.num_rows())?;
-        let unknown: Vec<bool> = slots.iter().map(|slot| self.keys.record_mut(*slot)[STATE] & KNOWN == 0).collect();
-        self.load(&StateRows { rows: arrow::compute::filter_record_batch(&page.rows, &BooleanArray::from(unknown))?, ..page })
+        let unknown: Vec<bool> =
+            slots.iter().map(|slot| self.keys.record_mut(*slot)[STATE] & KNOWN == 0).collect();
+        self.load(&StateRows {
+            rows: arrow::compute::filter_record_batch(&page.rows, &BooleanArray::from(unknown))?,
+            ..page
+        })
     }
 
     /// The chunk with its partial rows completed. The rows of its keys are in memory.
@@ -185,21 +198,25 @@ impl OverwriteMaterializer {
             }
         }
         let before = self.rows.gather_all(&numbers)?;
-        self.partial.as_mut().map_or(Ok(chunk.clone()), |partial| partial.complete(&chunk, &slots, &stored, &before, cx))
+        self.partial.as_mut().map_or(Ok(chunk.clone()), |partial| {
+            partial.complete(&chunk, &slots, &stored, &before, cx)
+        })
     }
 
     fn key_table(desc: &TableDesc, key_columns: &[usize]) -> Result<KeyTable> {
-        let types: Vec<DataType> = key_columns.iter().map(|c| desc.schema.field(*c).data_type().clone()).collect();
+        let types: Vec<DataType> =
+            key_columns.iter().map(|c| desc.schema.field(*c).data_type().clone()).collect();
         KeyTable::new(&types, 2)
     }
 
     fn slots(&mut self, columns: &[ArrayRef], count: usize) -> Result<Vec<u32>> {
-        let keys = self
-            .table
-            .desc
-            .key
-            .iter()
-            .map(|key| if key.is_canonical { canonical(&columns[key.column]) } else { Ok(columns[key.column].clone()) });
+        let keys = self.table.desc.key.iter().map(|key| {
+            if key.is_canonical {
+                canonical(&columns[key.column])
+            } else {
+                Ok(columns[key.column].clone())
+            }
+        });
         let keys = keys.collect::<Result<Vec<_>>>()?;
         let mut slots = Vec::new();
         self.keys.find_or_insert(&keys, count, &mut slots)?;
@@ -223,7 +240,8 @@ impl OverwriteMaterializer {
         if unknown.is_empty() {
             return Ok(None);
         }
-        let (keys, _) = sorted(&self.table.codec.encode(&self.keys.key_columns(&unknown)?, unknown.len())?)?;
+        let (keys, _) =
+            sorted(&self.table.codec.encode(&self.keys.key_columns(&unknown)?, unknown.len())?)?;
         Ok(Some(StateRequest::Get { table: self.table.desc.id, keys }))
     }
 
@@ -261,7 +279,9 @@ impl OverwriteMaterializer {
             return Ok(());
         }
         if rows == numbers && weights.iter().all(|w| *w == 1) {
-            self.output.push_back(Chunk::append_only(self.table.batch(chunk.batch().columns().to_vec(), rows.len())?));
+            self.output.push_back(Chunk::append_only(
+                self.table.batch(chunk.batch().columns().to_vec(), rows.len())?,
+            ));
             return Ok(());
         }
         for start in (0..rows.len()).step_by(OUTPUT_ROWS) {
@@ -277,7 +297,9 @@ impl OverwriteMaterializer {
         cx.writes.extend(self.rows.checkpoint(&self.table)?);
         if !self.appended.is_empty() {
             let rows = Chunk::concat(&self.table.desc.schema, &std::mem::take(&mut self.appended))?;
-            cx.writes.extend(self.table.write(rows.batch().columns().to_vec(), &vec![false; rows.num_rows()])?);
+            cx.writes.extend(
+                self.table.write(rows.batch().columns().to_vec(), &vec![false; rows.num_rows()])?,
+            );
         }
         for slot in std::mem::take(&mut self.vacant) {
             let record = self.keys.record_mut(slot);
@@ -301,7 +323,10 @@ impl OverwriteMaterializer {
         for (slot, number) in slots.iter().zip(numbers) {
             let record = self.keys.record_mut(*slot);
             if record[ROW] != 0 {
-                return Err(Error::corruption(format!("table {} holds two rows of one key", self.table.desc.name)));
+                return Err(Error::corruption(format!(
+                    "table {} holds two rows of one key",
+                    self.table.desc.name
+                )));
             }
             record[ROW] = u64::from(number) + 1;
             record[STATE] |= KNOWN;
@@ -317,7 +342,9 @@ fn has_row(record: &[u64]) -> bool {
 impl Operator for OverwriteMaterializer {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         if self.has_new_ids(&chunk) && self.is_spilling {
-            let chunk = Chunk::append_only(self.table.batch(chunk.batch().columns().to_vec(), chunk.num_rows())?);
+            let chunk = Chunk::append_only(
+                self.table.batch(chunk.batch().columns().to_vec(), chunk.num_rows())?,
+            );
             self.appended.push(chunk.clone());
             self.output.push_back(chunk);
             return Ok(());
@@ -329,7 +356,11 @@ impl Operator for OverwriteMaterializer {
 
     fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         if !std::mem::replace(&mut self.loaded, true) {
-            return Ok(OperatorStep::Need(vec![StateRequest::Read { table: self.table.desc.id, position: None, limit: FIRST_ROWS }]));
+            return Ok(OperatorStep::Need(vec![StateRequest::Read {
+                table: self.table.desc.id,
+                position: None,
+                limit: FIRST_ROWS,
+            }]));
         }
         loop {
             if let Some(chunk) = self.output.pop_front() {
@@ -388,7 +419,10 @@ impl Operator for OverwriteMaterializer {
         }
         let room = (self.keys.len() as f64 * bytes as f64 / held as f64) as usize;
         let stride = self.keys.stride();
-        let mut recent = EvictionOrder::new(self.keys.words().chunks_exact(stride).filter(|r| has_row(r)).map(|r| r[STATE] >> 1), room);
+        let mut recent = EvictionOrder::new(
+            self.keys.words().chunks_exact(stride).filter(|r| has_row(r)).map(|r| r[STATE] >> 1),
+            room,
+        );
         self.keys.retain(|record| has_row(record) && recent.keeps(record[STATE] >> 1));
         let mut kept = Vec::with_capacity(self.keys.len());
         for record in self.keys.words_mut().chunks_exact_mut(stride) {

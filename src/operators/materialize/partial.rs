@@ -34,28 +34,48 @@ impl PartialRows {
             _ => None,
         });
         let Some((fragment, spec)) = source else { return Ok(None) };
-        let read = spec.columns.iter().map(|column| table.schema.index_of(&column.name)).collect::<std::result::Result<Vec<_>, _>>()?;
+        let read = spec
+            .columns
+            .iter()
+            .map(|column| table.schema.index_of(&column.name))
+            .collect::<std::result::Result<Vec<_>, _>>()?;
         let keepable = spec.keepable_columns().map(|(at, _)| read[at]).collect();
         let project = fragment.chain.iter().find_map(|node| match &node.kind {
-            OperatorKind::Project { exprs } => Some(ProjectOperator::new(exprs, &fragment.head_schema, node.schema.clone())),
+            OperatorKind::Project { exprs } => {
+                Some(ProjectOperator::new(exprs, &fragment.head_schema, node.schema.clone()))
+            }
             _ => None,
         });
         let checks = fragment.chain.iter().filter_map(|node| match &node.kind {
-            OperatorKind::Filter { predicate } => Some(FilterOperator::new(predicate, &node.schema)),
+            OperatorKind::Filter { predicate } => {
+                Some(FilterOperator::new(predicate, &node.schema))
+            }
             _ => None,
         });
-        let checks = checks.map(|check| Ok(check?.checking_only_puts(true))).collect::<Result<_>>()?;
-        let commit_time = spec.options.get(INCLUDE_TIMESTAMP).filter(|_| matches!(fragment.head, FragmentHead::Cdc(_)));
+        let checks =
+            checks.map(|check| Ok(check?.checking_only_puts(true))).collect::<Result<_>>()?;
+        let commit_time = spec
+            .options
+            .get(INCLUDE_TIMESTAMP)
+            .filter(|_| matches!(fragment.head, FragmentHead::Cdc(_)));
         let commit_time = commit_time.and_then(|name| table.schema.index_of(name).ok());
-        Ok(Some(PartialRows { keepable, read, commit_time, generated: project.transpose()?, checks }))
+        Ok(Some(PartialRows {
+            keepable,
+            read,
+            commit_time,
+            generated: project.transpose()?,
+            checks,
+        }))
     }
 
     /// Whether a chunk has a partial row.
     pub fn are_in(&self, chunk: &Chunk) -> bool {
         self.commit_time.is_some_and(|at| chunk.batch().column(at).null_count() > 0)
-            || chunk
-                .weights()
-                .is_some_and(|weights| weights.iter().any(|weight| action::kept(*weight) != 0 || action::also_kept(*weight).is_some()))
+            || chunk.weights().is_some_and(|weights| {
+                weights.iter().any(|weight| {
+                    action::kept(*weight) != 0 || action::also_kept(*weight).is_some()
+                })
+            })
     }
 
     /// The chunk with whole rows. A partial row that replaces none becomes an error record.
@@ -70,11 +90,16 @@ impl PartialRows {
         cx: &mut OpContext,
     ) -> Result<Chunk> {
         let further = |row: usize| action::also_kept(chunk.weight(row));
-        let others: BTreeSet<usize> =
-            (0..keys.len()).filter_map(further).flat_map(|(columns, _)| columns).map(|at| self.read[at]).collect();
-        let keepable = Vec::from_iter(self.keepable.iter().copied().chain(others).chain(self.commit_time));
+        let others: BTreeSet<usize> = (0..keys.len())
+            .filter_map(further)
+            .flat_map(|(columns, _)| columns)
+            .map(|at| self.read[at])
+            .collect();
+        let keepable =
+            Vec::from_iter(self.keepable.iter().copied().chain(others).chain(self.commit_time));
         // For each keepable column and row, the array and position of the value.
-        let mut picks: Vec<Vec<(usize, usize)>> = vec![Vec::with_capacity(keys.len()); keepable.len()];
+        let mut picks: Vec<Vec<(usize, usize)>> =
+            vec![Vec::with_capacity(keys.len()); keepable.len()];
         // The last row of a key in this chunk; `None`: it deleted the key.
         let mut last: HashMap<u32, Option<usize>> = HashMap::new();
         // The key that the next row has moved from, with its entry in `last`.
@@ -91,8 +116,13 @@ impl PartialRows {
             let (old_key, old_row) = moved.take().unwrap_or((key, last.get(key).copied()));
             moved = (chunk.weight(row) == action::MOVE).then_some((old_key, old_row));
             for (bit, picks) in picks.iter_mut().enumerate() {
-                let is_kept = if bit < self.keepable.len() { kept >> bit & 1 == 1 } else { also_kept.contains(&keepable[bit]) };
-                let lacks_time = self.commit_time == Some(keepable[bit]) && chunk.batch().column(keepable[bit]).is_null(row);
+                let is_kept = if bit < self.keepable.len() {
+                    kept >> bit & 1 == 1
+                } else {
+                    also_kept.contains(&keepable[bit])
+                };
+                let lacks_time = self.commit_time == Some(keepable[bit])
+                    && chunk.batch().column(keepable[bit]).is_null(row);
                 let pick = match old_row {
                     _ if !is_kept && !lacks_time => Some((0, row)),
                     Some(earlier) => earlier.map(|earlier| picks[earlier]),
@@ -105,9 +135,15 @@ impl PartialRows {
                     let old = [chunk.batch().columns(), before][*side];
                     let mut others = self.read.iter().filter(|column| **column != keepable[bit]);
                     old[keepable[bit]].is_valid(*at)
-                        && others.all(|column| *old[*column].slice(*at, 1) == *chunk.batch().column(*column).slice(row, 1))
+                        && others.all(|column| {
+                            *old[*column].slice(*at, 1)
+                                == *chunk.batch().column(*column).slice(row, 1)
+                        })
                 };
-                picks.push(pick.filter(|pick| is_kept || lacks_time && is_same_row(pick)).unwrap_or((0, row)));
+                picks.push(
+                    pick.filter(|pick| is_kept || lacks_time && is_same_row(pick))
+                        .unwrap_or((0, row)),
+                );
             }
             if is_whole[row] {
                 last.insert(*key, (chunk.weight(row) > 0).then_some(row));
@@ -115,17 +151,26 @@ impl PartialRows {
         }
         let mut columns = chunk.batch().columns().to_vec();
         for (column, picks) in keepable.iter().zip(&picks) {
-            columns[*column] = interleave(&[columns[*column].as_ref(), before[*column].as_ref()], picks)?;
+            columns[*column] =
+                interleave(&[columns[*column].as_ref(), before[*column].as_ref()], picks)?;
         }
-        let whole = chunk.with_columns(chunk.schema(), columns)?.filter(&BooleanArray::from(is_whole))?;
-        let Some(project) = self.generated.as_mut().filter(|_| !whole.is_empty()) else { return Ok(whole) };
+        let whole =
+            chunk.with_columns(chunk.schema(), columns)?.filter(&BooleanArray::from(is_whole))?;
+        let Some(project) = self.generated.as_mut().filter(|_| !whole.is_empty()) else {
+            return Ok(whole);
+        };
         project.push(0, whole.project(&self.read)?, cx)?;
         // Large values come out in several parts.
         let mut parts = Vec::new();
         while let OperatorStep::Emit(part) = project.step(cx)? {
-            let actions = Vec::from_iter((0..part.num_rows()).map(|row| part.weight(row).min(action::PUT)));
-            parts
-                .push(self.checks.iter().try_fold(Chunk::new(part.batch().clone(), actions.into())?, |rows, check| check.apply(rows, cx))?);
+            let actions =
+                Vec::from_iter((0..part.num_rows()).map(|row| part.weight(row).min(action::PUT)));
+            parts.push(
+                self.checks.iter().try_fold(
+                    Chunk::new(part.batch().clone(), actions.into())?,
+                    |rows, check| check.apply(rows, cx),
+                )?,
+            );
         }
         Chunk::concat(&row_errors::nullable(&whole.schema()), &parts)
     }

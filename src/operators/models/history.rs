@@ -43,11 +43,20 @@ fn times(values: impl IntoIterator<Item = Option<i64>>) -> ArrayRef {
 
 impl HistoryOperator {
     /// An operator over rows of schema `input`.
-    pub fn new(node: &HistoryNode, input: &SchemaRef, output: &SchemaRef, state: TableDesc) -> Result<Self> {
+    pub fn new(
+        node: &HistoryNode,
+        input: &SchemaRef,
+        output: &SchemaRef,
+        state: TableDesc,
+    ) -> Result<Self> {
         let key = node.key.iter().copied().map(KeyColumn::ascending).collect();
         Ok(HistoryOperator {
             key: node.key.clone(),
-            identities: StateTable::new(TableDesc { schema: row_errors::nullable(input), key, ..state.clone() })?,
+            identities: StateTable::new(TableDesc {
+                schema: row_errors::nullable(input),
+                key,
+                ..state.clone()
+            })?,
             state: StateTable::new(state)?,
             schema: row_errors::nullable(output),
             input: Vec::new(),
@@ -72,27 +81,41 @@ impl Operator for HistoryOperator {
             return Ok(OperatorStep::Emit(chunk));
         }
         self.closing.take_if(|net| net.order.len() == self.piece.end);
-        let Some(ConsolidatedChunk { keys, order, .. }) = &self.closing else { return Ok(OperatorStep::Done) };
+        let Some(ConsolidatedChunk { keys, order, .. }) = &self.closing else {
+            return Ok(OperatorStep::Done);
+        };
         // Both versions of a key stay in one piece.
-        let end = (self.piece.end + OUTPUT_ROWS..order.len()).find(|at| !order[*at].repeats).unwrap_or(order.len());
+        let end = (self.piece.end + OUTPUT_ROWS..order.len())
+            .find(|at| !order[*at].repeats)
+            .unwrap_or(order.len());
         self.piece = self.piece.end..end;
-        let replaced = order[self.piece.clone()].iter().filter(|left| left.weight < 0).map(|left| keys.value(left.row as usize));
-        Ok(OperatorStep::Need(vec![StateRequest::Get { table: self.state.desc.id, keys: BinaryArray::from_iter_values(replaced) }]))
+        let replaced = order[self.piece.clone()]
+            .iter()
+            .filter(|left| left.weight < 0)
+            .map(|left| keys.value(left.row as usize));
+        Ok(OperatorStep::Need(vec![StateRequest::Get {
+            table: self.state.desc.id,
+            keys: BinaryArray::from_iter_values(replaced),
+        }]))
     }
 
     fn supply(&mut self, stored: StateRows, cx: &mut OpContext) -> Result<()> {
         let Some(ConsolidatedChunk { rows, keys, order }) = &self.closing else {
             return Err(Error::internal("state that was not asked for"));
         };
-        let starts = stored.rows.column(self.key.len()).as_primitive::<TimestampMicrosecondType>().values();
-        let starts: HashMap<&[u8], i64> = stored.keys.iter().flatten().flatten().zip(starts.iter().copied()).collect();
+        let starts =
+            stored.rows.column(self.key.len()).as_primitive::<TimestampMicrosecondType>().values();
+        let starts: HashMap<&[u8], i64> =
+            stored.keys.iter().flatten().flatten().zip(starts.iter().copied()).collect();
         // Each has its row, its weight and its period.
         let (mut versions, mut changed) = (Vec::new(), Vec::new());
         for ConsolidatedRow { row, weight, .. } in order[self.piece.clone()].iter().copied() {
             let start = starts.get(keys.value(row as usize)).copied();
             let is_intermediate = self.continues_commit && start == Some(self.now);
             // The clock may have been set back across a restart.
-            let now = start.filter(|_| !is_intermediate).map_or(self.now, |start| self.now.max(start + 1));
+            let now = start
+                .filter(|_| !is_intermediate)
+                .map_or(self.now, |start| self.now.max(start + 1));
             match weight > 0 {
                 true => versions.push((row, 1, Some(now), None)),
                 false if is_intermediate => versions.push((row, -1, start, None)),
@@ -100,11 +123,19 @@ impl Operator for HistoryOperator {
             }
             changed.push((row, now, weight < 0));
         }
-        let mut state =
-            take_arrays(rows.batch().project(&self.key)?.columns(), &changed.iter().map(|c| c.0).collect::<UInt32Array>(), None)?;
+        let mut state = take_arrays(
+            rows.batch().project(&self.key)?.columns(),
+            &changed.iter().map(|c| c.0).collect::<UInt32Array>(),
+            None,
+        )?;
         state.push(times(changed.iter().map(|c| Some(c.1))));
-        cx.writes.extend(self.state.write(state, &changed.iter().map(|c| c.2).collect::<Vec<_>>())?);
-        let mut columns = take_arrays(rows.batch().columns(), &versions.iter().map(|v| v.0).collect::<UInt32Array>(), None)?;
+        cx.writes
+            .extend(self.state.write(state, &changed.iter().map(|c| c.2).collect::<Vec<_>>())?);
+        let mut columns = take_arrays(
+            rows.batch().columns(),
+            &versions.iter().map(|v| v.0).collect::<UInt32Array>(),
+            None,
+        )?;
         columns.extend([times(versions.iter().map(|v| v.2)), times(versions.iter().map(|v| v.3))]);
         emit(&mut self.output, &self.schema, columns, versions.iter().map(|v| v.1).collect())
     }
@@ -115,7 +146,13 @@ impl Operator for HistoryOperator {
         let is_part = barrier.kind == BarrierKind::Spill;
         self.continues_commit = self.is_commit_open;
         self.is_commit_open &= is_part;
-        if is_part && ConsolidatedChunk::hold(&self.identities, &self.identities.desc.schema, &mut self.input)? {
+        if is_part
+            && ConsolidatedChunk::hold(
+                &self.identities,
+                &self.identities.desc.schema,
+                &mut self.input,
+            )?
+        {
             return Ok(());
         }
         if !self.input.is_empty() {
@@ -124,7 +161,11 @@ impl Operator for HistoryOperator {
                 self.now = (cx.now_micros as i64).max(self.now + 1);
             }
             self.is_commit_open = is_part;
-            self.closing = Some(ConsolidatedChunk::of(&self.identities, &self.identities.desc.schema, std::mem::take(&mut self.input))?);
+            self.closing = Some(ConsolidatedChunk::of(
+                &self.identities,
+                &self.identities.desc.schema,
+                std::mem::take(&mut self.input),
+            )?);
             self.piece = 0..0;
         }
         Ok(())

@@ -16,9 +16,18 @@ pub(crate) fn numbers(values: impl IntoIterator<Item = i64>) -> ArrayRef {
 }
 
 /// Queues rows as chunks of a bounded size.
-pub(crate) fn emit(output: &mut VecDeque<Chunk>, schema: &SchemaRef, columns: Vec<ArrayRef>, weights: Vec<i64>) -> Result<()> {
+pub(crate) fn emit(
+    output: &mut VecDeque<Chunk>,
+    schema: &SchemaRef,
+    columns: Vec<ArrayRef>,
+    weights: Vec<i64>,
+) -> Result<()> {
     let chunk = Chunk::compacted(RecordBatch::try_new(schema.clone(), columns)?, weights)?;
     let rows = chunk.num_rows();
-    output.extend((0..rows).step_by(OUTPUT_ROWS).map(|start| chunk.slice(start, OUTPUT_ROWS.min(rows - start))));
+    output.extend(
+        (0..rows)
+            .step_by(OUTPUT_ROWS)
+            .map(|start| chunk.slice(start, OUTPUT_ROWS.min(rows - start))),
+    );
     Ok(())
 }

@@ -39,8 +39,16 @@ struct AsOfPartition<'a> {
 }
 
 impl<'a> AsOfPartition<'a> {
-    fn of(matcher: &'a AsOfMatcher, partitions: &'a SortedPartitions, slot: u32, prefix: usize) -> Self {
-        let (list, sides) = (partitions.list(slot), AsOfPartition { matcher, partitions, prefix, right: &[], left: &[] });
+    fn of(
+        matcher: &'a AsOfMatcher,
+        partitions: &'a SortedPartitions,
+        slot: u32,
+        prefix: usize,
+    ) -> Self {
+        let (list, sides) = (
+            partitions.list(slot),
+            AsOfPartition { matcher, partitions, prefix, right: &[], left: &[] },
+        );
         let (right, left) = list.split_at(list.partition_point(|row| !sides.is_left(*row)));
         AsOfPartition { right, left, ..sides }
     }
@@ -55,7 +63,9 @@ impl<'a> AsOfPartition<'a> {
 
     fn closest(&self, row: u32) -> u32 {
         let (time, is_inclusive) = (self.time(row), self.matcher.node.is_inclusive);
-        let before = self.right.partition_point(|right| if is_inclusive { self.time(*right) <= time } else { self.time(*right) < time });
+        let before = self.right.partition_point(|right| {
+            if is_inclusive { self.time(*right) <= time } else { self.time(*right) < time }
+        });
         before.checked_sub(1).map_or(NIL, |at| self.right[at])
     }
 
@@ -63,7 +73,9 @@ impl<'a> AsOfPartition<'a> {
     fn span(&self, right: u32) -> Range<usize> {
         let time = self.time(right);
         let next = self.right.get(self.right.partition_point(|row| self.time(*row) <= time));
-        let end = next.map_or(self.left.len(), |next| self.left.partition_point(|row| self.time(*row) <= self.time(*next)));
+        let end = next.map_or(self.left.len(), |next| {
+            self.left.partition_point(|row| self.time(*row) <= self.time(*next))
+        });
         self.left.partition_point(|row| self.time(*row) < time)..end
     }
 
@@ -95,28 +107,44 @@ impl AsOfMatcher {
     /// For the rows of a node.
     pub fn new(node: &AsOfNode) -> Result<Self> {
         let left: ArrayRef = Arc::new(BooleanArray::from(vec![true]));
-        let left = KeyCodec::new(vec![KeyField::ascending(DataType::Boolean)])?.encode(&[left], 1)?;
+        let left =
+            KeyCodec::new(vec![KeyField::ascending(DataType::Boolean)])?.encode(&[left], 1)?;
         Ok(AsOfMatcher { node: node.clone(), left: left.value(0).to_vec() })
     }
 
     /// Applies changes and returns what they do to the output.
-    pub fn apply(&self, partitions: &mut SortedPartitions, changes: &[PartitionChange]) -> Result<MatchedRows> {
-        let prefixes = partitions.prefix_lengths(&changes.iter().map(|change| change.slot).collect::<Vec<_>>())?;
+    pub fn apply(
+        &self,
+        partitions: &mut SortedPartitions,
+        changes: &[PartitionChange],
+    ) -> Result<MatchedRows> {
+        let prefixes = partitions
+            .prefix_lengths(&changes.iter().map(|change| change.slot).collect::<Vec<_>>())?;
         let mut deltas: Vec<(u32, i64, u32)> = Vec::new();
         for (change, prefix) in changes.iter().zip(prefixes) {
-            let affected = AsOfPartition::of(self, partitions, change.slot, prefix).affected(change);
+            let affected =
+                AsOfPartition::of(self, partitions, change.slot, prefix).affected(change);
             partitions.apply(change)?;
             let sides = AsOfPartition::of(self, partitions, change.slot, prefix);
             for (row, old_weight, old_match) in affected {
                 match (partitions.weight(row), sides.closest(row)) {
-                    (weight, closest) if closest == old_match => deltas.push((row, weight - old_weight, closest)),
-                    (weight, closest) => deltas.extend([(row, -old_weight, old_match), (row, weight, closest)]),
+                    (weight, closest) if closest == old_match => {
+                        deltas.push((row, weight - old_weight, closest))
+                    }
+                    (weight, closest) => {
+                        deltas.extend([(row, -old_weight, old_match), (row, weight, closest)])
+                    }
                 }
             }
         }
         deltas.retain(|(_, weight, _)| *weight != 0);
         let (rows, weights, matches): (Vec<u32>, Vec<i64>, Vec<u32>) = deltas.into_iter().collect();
-        let values = self.node.values.iter().map(|column| partitions.gather(*column, &matches)).collect::<Result<_>>()?;
+        let values = self
+            .node
+            .values
+            .iter()
+            .map(|column| partitions.gather(*column, &matches))
+            .collect::<Result<_>>()?;
         Ok(MatchedRows { rows, weights, values })
     }
 }

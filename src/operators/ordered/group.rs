@@ -62,10 +62,21 @@ impl GroupDeltas {
 
 impl GroupAggregates {
     /// Compiles the calls of a node over its input.
-    pub fn new(node: &GroupAggNode, input: &Schema, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
-        let calls = node.calls.iter().map(|f| Ok((CompiledAggregate::compile(&f.bytes, input)?, f.text.clone())));
+    pub fn new(
+        node: &GroupAggNode,
+        input: &Schema,
+        tables: &dyn Fn(TableId) -> Result<TableDesc>,
+    ) -> Result<Self> {
+        let calls = node
+            .calls
+            .iter()
+            .map(|f| Ok((CompiledAggregate::compile(&f.bytes, input)?, f.text.clone())));
         let global = match node.global {
-            Some(table) => Some(GlobalGroup { table: StateTable::new(tables(table)?)?, emitted: false, persisted: false }),
+            Some(table) => Some(GlobalGroup {
+                table: StateTable::new(tables(table)?)?,
+                emitted: false,
+                persisted: false,
+            }),
             None => None,
         };
         Ok(GroupAggregates { calls: calls.collect::<Result<_>>()?, last: Vec::new(), global })
@@ -100,13 +111,22 @@ impl GroupAggregates {
         }
     }
 
-    fn values(&self, partitions: &SortedPartitions, slot: u32, mut cx: Option<&mut OpContext>) -> Result<GroupResults> {
+    fn values(
+        &self,
+        partitions: &SortedPartitions,
+        slot: u32,
+        mut cx: Option<&mut OpContext>,
+    ) -> Result<GroupResults> {
         let mut rows = Vec::new();
         for row in partitions.list(slot) {
             rows.extend(std::iter::repeat_n(*row, partitions.weight(*row).max(0) as usize));
         }
         let value = |(call, text): &(CompiledAggregate, String)| {
-            let columns = call.columns().iter().map(|c| partitions.gather(*c, &rows)).collect::<Result<_>>()?;
+            let columns = call
+                .columns()
+                .iter()
+                .map(|c| partitions.gather(*c, &rows))
+                .collect::<Result<_>>()?;
             match call.evaluate(columns, rows.len()) {
                 Err(e) if is_data_error(&e) => {
                     if let Some(cx) = &mut cx {
@@ -121,7 +141,11 @@ impl GroupAggregates {
     }
 
     /// The group's result before the epoch. Call this before applying the epoch's change.
-    pub fn before(&mut self, partitions: &SortedPartitions, slot: u32) -> Result<Option<GroupResults>> {
+    pub fn before(
+        &mut self,
+        partitions: &SortedPartitions,
+        slot: u32,
+    ) -> Result<Option<GroupResults>> {
         if !self.exists(partitions, slot) {
             return Ok(None);
         }
@@ -143,13 +167,21 @@ impl GroupAggregates {
         if let Some(global) = &mut self.global {
             global.emitted = true;
         }
-        let now = if self.exists(partitions, slot) { Some(self.values(partitions, slot, Some(cx))?) } else { None };
+        let now = if self.exists(partitions, slot) {
+            Some(self.values(partitions, slot, Some(cx))?)
+        } else {
+            None
+        };
         if self.last.len() <= slot as usize {
             self.last.resize(slot as usize + 1, None);
         }
         self.last[slot as usize] = now.clone();
         if let (Some(old), Some(new)) = (&before, &now) {
-            let same = old.iter().zip(new).map(|(a, b)| Ok(not_distinct(a, b)?.value(0))).collect::<Result<Vec<_>>>()?;
+            let same = old
+                .iter()
+                .zip(new)
+                .map(|(a, b)| Ok(not_distinct(a, b)?.value(0)))
+                .collect::<Result<Vec<_>>>()?;
             if !same.contains(&false) {
                 return Ok(());
             }
@@ -176,6 +208,7 @@ impl GroupAggregates {
 
     /// Bytes of memory held.
     pub fn memory_bytes(&self) -> usize {
-        self.last.len() * 24 + self.last.iter().flatten().flatten().map(|v| v.get_array_memory_size()).sum::<usize>()
+        self.last.len() * 24
+            + self.last.iter().flatten().flatten().map(|v| v.get_array_memory_size()).sum::<usize>()
     }
 }

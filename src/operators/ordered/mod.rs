@@ -78,16 +78,39 @@ impl OrderedOperator {
     fn new(partitions: SortedPartitions, shape: PartitionFunction, output: &SchemaRef) -> Self {
         let schema = row_errors::nullable(output);
         let (epoch, changes, output) = Default::default();
-        OrderedOperator { partitions, shape, schema, epoch, changes, output, phase: OrderedPhase::Start, is_partly_resident: false }
+        OrderedOperator {
+            partitions,
+            shape,
+            schema,
+            epoch,
+            changes,
+            output,
+            phase: OrderedPhase::Start,
+            is_partly_resident: false,
+        }
     }
 
     /// The first rows of every partition.
-    pub fn top(node: &TopNNode, input: &SchemaRef, output: &SchemaRef, desc: TableDesc) -> Result<Self> {
-        Ok(Self::new(SortedPartitions::new(&node.rows, input, desc)?, PartitionFunction::Top(node.clone()), output))
+    pub fn top(
+        node: &TopNNode,
+        input: &SchemaRef,
+        output: &SchemaRef,
+        desc: TableDesc,
+    ) -> Result<Self> {
+        Ok(Self::new(
+            SortedPartitions::new(&node.rows, input, desc)?,
+            PartitionFunction::Top(node.clone()),
+            output,
+        ))
     }
 
     /// Window functions.
-    pub fn window(node: &WindowNode, input: &SchemaRef, output: &SchemaRef, desc: TableDesc) -> Result<Self> {
+    pub fn window(
+        node: &WindowNode,
+        input: &SchemaRef,
+        output: &SchemaRef,
+        desc: TableDesc,
+    ) -> Result<Self> {
         Ok(Self::new(
             SortedPartitions::new(&node.rows, input, desc)?,
             PartitionFunction::Window(window::WindowCalls::new(node, input)?),
@@ -96,8 +119,17 @@ impl OrderedOperator {
     }
 
     /// ASOF JOIN.
-    pub fn as_of(node: &AsOfNode, input: &SchemaRef, output: &SchemaRef, desc: TableDesc) -> Result<Self> {
-        Ok(Self::new(SortedPartitions::new(&node.rows, input, desc)?, PartitionFunction::AsOf(as_of::AsOfMatcher::new(node)?), output))
+    pub fn as_of(
+        node: &AsOfNode,
+        input: &SchemaRef,
+        output: &SchemaRef,
+        desc: TableDesc,
+    ) -> Result<Self> {
+        Ok(Self::new(
+            SortedPartitions::new(&node.rows, input, desc)?,
+            PartitionFunction::AsOf(as_of::AsOfMatcher::new(node)?),
+            output,
+        ))
     }
 
     /// Aggregates of groups.
@@ -108,7 +140,11 @@ impl OrderedOperator {
         tables: &dyn Fn(TableId) -> Result<TableDesc>,
     ) -> Result<Self> {
         let partitions = SortedPartitions::new(&node.rows, input, tables(node.rows.state)?)?;
-        Ok(Self::new(partitions, PartitionFunction::Groups(group::GroupAggregates::new(node, input, tables)?), output))
+        Ok(Self::new(
+            partitions,
+            PartitionFunction::Groups(group::GroupAggregates::new(node, input, tables)?),
+            output,
+        ))
     }
 
     /// Applies one step's share of the changes, starting at `next`, and queues the output.
@@ -132,18 +168,26 @@ impl OrderedOperator {
                 self.emit(&deltas.rows, &deltas.weights, &[ranks])?;
             }
             PartitionFunction::Window(functions) => {
-                let (mut before, mut after) = (window::WindowRows::default(), window::WindowRows::default());
+                let (mut before, mut after) =
+                    (window::WindowRows::default(), window::WindowRows::default());
                 while next < self.changes.len() && before.len() + after.len() < STEP_ROWS {
                     let change = &self.changes[next];
                     let (reach, state) = functions.prepare(partitions, change)?;
                     let part = functions.affected_range(partitions, change, reach)?;
                     before.add(partitions, functions, change.slot, part, &state)?;
                     partitions.apply(change)?;
-                    after.add(partitions, functions, change.slot, functions.affected_range(partitions, change, reach)?, &state)?;
+                    after.add(
+                        partitions,
+                        functions,
+                        change.slot,
+                        functions.affected_range(partitions, change, reach)?,
+                        &state,
+                    )?;
                     next += 1;
                 }
                 let deltas = functions.difference(partitions, &before, &after, cx)?;
-                let weights: Vec<i64> = (0..deltas.rows.len()).map(|i| if i < deltas.gone { -1 } else { 1 }).collect();
+                let weights: Vec<i64> =
+                    (0..deltas.rows.len()).map(|i| if i < deltas.gone { -1 } else { 1 }).collect();
                 self.emit(&deltas.rows, &weights, &deltas.values)?;
             }
             PartitionFunction::AsOf(matcher) => {
@@ -162,8 +206,15 @@ impl OrderedOperator {
                     next += 1;
                 }
                 if !deltas.slots.is_empty() {
-                    let columns = partitions.group_columns(&deltas.slots)?.into_iter().chain(deltas.columns()?).collect();
-                    self.output.push_back(Chunk::new(RecordBatch::try_new(self.schema.clone(), columns)?, deltas.weights.into())?);
+                    let columns = partitions
+                        .group_columns(&deltas.slots)?
+                        .into_iter()
+                        .chain(deltas.columns()?)
+                        .collect();
+                    self.output.push_back(Chunk::new(
+                        RecordBatch::try_new(self.schema.clone(), columns)?,
+                        deltas.weights.into(),
+                    )?);
                 }
             }
         }
@@ -175,7 +226,9 @@ impl OrderedOperator {
         for start in (0..rows.len()).step_by(OUTPUT_ROWS) {
             let len = OUTPUT_ROWS.min(rows.len() - start);
             let mut columns = self.partitions.gather_all(&rows[start..start + len])?;
-            for (column, field) in computed.iter().zip(&self.schema.fields()[columns.len()..].to_vec()) {
+            for (column, field) in
+                computed.iter().zip(&self.schema.fields()[columns.len()..].to_vec())
+            {
                 columns.push(cast(&column.slice(start, len), field.data_type())?);
             }
             let batch = RecordBatch::try_new(self.schema.clone(), columns)?;
@@ -201,10 +254,14 @@ impl Operator for OrderedOperator {
                     self.phase = OrderedPhase::Loading;
                     let of_groups = match &self.shape {
                         PartitionFunction::Groups(groups) => groups.table(),
-                        PartitionFunction::Top(_) | PartitionFunction::Window(_) | PartitionFunction::AsOf(_) => None,
+                        PartitionFunction::Top(_)
+                        | PartitionFunction::Window(_)
+                        | PartitionFunction::AsOf(_) => None,
                     };
                     let first = std::iter::once(self.partitions.first_rows());
-                    return Ok(OperatorStep::Need(first.chain(of_groups.map(StateRequest::Load)).collect()));
+                    return Ok(OperatorStep::Need(
+                        first.chain(of_groups.map(StateRequest::Load)).collect(),
+                    ));
                 }
                 OrderedPhase::Loading => {
                     self.phase = OrderedPhase::Input;
@@ -221,11 +278,18 @@ impl Operator for OrderedOperator {
                     let epoch = std::mem::take(&mut self.epoch);
                     self.changes = match &self.shape {
                         PartitionFunction::Top(TopNNode {
-                            append_only: true, rank: RankFunction::RowNumber, limit: Some(limit), ..
-                        }) => self.partitions.first_changes(epoch, usize::try_from(*limit).unwrap_or(usize::MAX))?,
+                            append_only: true,
+                            rank: RankFunction::RowNumber,
+                            limit: Some(limit),
+                            ..
+                        }) => self
+                            .partitions
+                            .first_changes(epoch, usize::try_from(*limit).unwrap_or(usize::MAX))?,
                         _ => self.partitions.changes(epoch)?,
                     };
-                    if self.changes.is_empty() && matches!(&self.shape, PartitionFunction::Groups(groups) if groups.needs_initial_row()) {
+                    if self.changes.is_empty()
+                        && matches!(&self.shape, PartitionFunction::Groups(groups) if groups.needs_initial_row())
+                    {
                         self.changes.push(self.partitions.unchanged()?);
                     }
                     self.phase = OrderedPhase::Emitting { next: 0, checkpoint };
@@ -258,7 +322,8 @@ impl Operator for OrderedOperator {
                 Ok(())
             }
             _ => {
-                self.is_partly_resident |= self.phase == OrderedPhase::Loading && !rows.last && rows.keys.is_some();
+                self.is_partly_resident |=
+                    self.phase == OrderedPhase::Loading && !rows.last && rows.keys.is_some();
                 self.partitions.load(&rows.rows)
             }
         }
@@ -281,7 +346,8 @@ impl Operator for OrderedOperator {
             return Ok(());
         }
         self.shape.invalidate_cache();
-        self.partitions.keep((self.partitions.partitions() as f64 * bytes as f64 / held as f64) as usize)
+        self.partitions
+            .keep((self.partitions.partitions() as f64 * bytes as f64 / held as f64) as usize)
     }
 
     fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
@@ -294,7 +360,13 @@ impl Operator for OrderedOperator {
     }
 
     fn memory_bytes(&self) -> usize {
-        let groups = if let PartitionFunction::Groups(groups) = &self.shape { groups.memory_bytes() } else { 0 };
-        groups + self.partitions.memory_bytes() + self.epoch.iter().map(Chunk::size_bytes).sum::<usize>()
+        let groups = if let PartitionFunction::Groups(groups) = &self.shape {
+            groups.memory_bytes()
+        } else {
+            0
+        };
+        groups
+            + self.partitions.memory_bytes()
+            + self.epoch.iter().map(Chunk::size_bytes).sum::<usize>()
     }
 }

@@ -78,7 +78,8 @@ impl PartitionChange {
 
 impl SortedPartitions {
     pub fn new(node: &OrderedRows, input: &SchemaRef, desc: TableDesc) -> Result<Self> {
-        let types: Vec<DataType> = node.partition.iter().map(|c| input.field(*c).data_type().clone()).collect();
+        let types: Vec<DataType> =
+            node.partition.iter().map(|c| input.field(*c).data_type().clone()).collect();
         let first = &desc.key[..node.peers];
         let fields = first.iter().map(|k| KeyField {
             data_type: desc.schema.field(k.column).data_type().clone(),
@@ -125,7 +126,8 @@ impl SortedPartitions {
         if unknown.is_empty() {
             return Ok(None);
         }
-        let (prefixes, _) = sorted(&self.table.codec.encode(&self.slots.key_columns(&unknown)?, unknown.len())?)?;
+        let (prefixes, _) =
+            sorted(&self.table.codec.encode(&self.slots.key_columns(&unknown)?, unknown.len())?)?;
         // These partitions may stay empty.
         self.vacant.extend(unknown);
         Ok(Some(StateRequest::Prefixes { table: self.table.desc.id, prefixes }))
@@ -136,7 +138,8 @@ impl SortedPartitions {
         if self.partition.is_empty() {
             return Ok(());
         }
-        let used = (0..self.slots.slots() as u32).filter(|slot| self.slots.record(*slot)[USED] == 1);
+        let used =
+            (0..self.slots.slots() as u32).filter(|slot| self.slots.record(*slot)[USED] == 1);
         let kept = self.known.keep(used, room);
         let mut rows = Vec::new();
         self.lists = kept
@@ -156,7 +159,8 @@ impl SortedPartitions {
     /// See [`crate::Operator::expire`].
     pub fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
         let all = self.lists.concat();
-        let mut expired = rule.select(all.len(), true, &|column| self.rows.gather(column, &all))?.into_iter();
+        let mut expired =
+            rule.select(all.len(), true, &|column| self.rows.gather(column, &all))?.into_iter();
         for (list, slot) in self.lists.iter_mut().zip(0..).filter(|(list, _)| !list.is_empty()) {
             for row in list.extract_if(.., |_| expired.next() == Some(true)) {
                 self.rows.set_weight(row, 0);
@@ -229,14 +233,21 @@ impl SortedPartitions {
     }
 
     /// Adds rows to the arena and remembers their keys; they are in no list yet.
-    fn insert(&mut self, columns: &[ArrayRef], keys: &BinaryArray, weights: &[i64], persisted: bool) -> Result<Vec<u32>> {
+    fn insert(
+        &mut self,
+        columns: &[ArrayRef],
+        keys: &BinaryArray,
+        weights: &[i64],
+        persisted: bool,
+    ) -> Result<Vec<u32>> {
         let mut numbers = Vec::new();
         self.rows.insert(columns, Some(weights), weights.len(), persisted, &mut numbers)?;
         let peers: Vec<ArrayRef> = self.peers.1.iter().map(|c| columns[*c].clone()).collect();
         let peers = self.peers.0.encode(&peers, weights.len())?;
         self.keys.resize_with(self.rows.capacity(), || None);
         for (i, number) in numbers.iter().enumerate() {
-            self.keys[*number as usize] = Some(SortKey { bytes: keys.value(i).into(), peers: peers.value_length(i) as u32 });
+            self.keys[*number as usize] =
+                Some(SortKey { bytes: keys.value(i).into(), peers: peers.value_length(i) as u32 });
         }
         Ok(numbers)
     }
@@ -267,37 +278,59 @@ impl SortedPartitions {
         if epoch.is_empty() {
             return Ok(Vec::new());
         }
-        let ConsolidatedChunk { rows, keys, order } = ConsolidatedChunk::of(&self.table, &self.input, epoch)?;
+        let ConsolidatedChunk { rows, keys, order } =
+            ConsolidatedChunk::of(&self.table, &self.input, epoch)?;
         let picks = UInt32Array::from_iter_values(order.iter().map(|l| l.row));
-        let partition = self.partition.iter().map(|c| compute::take(rows.column(*c), &picks, None)).collect::<Result<Vec<_>, _>>()?;
+        let partition = self
+            .partition
+            .iter()
+            .map(|c| compute::take(rows.column(*c), &picks, None))
+            .collect::<Result<Vec<_>, _>>()?;
         let slots = self.slots_of_keys(&partition, order.len())?;
         // New rows, by position among the consolidated rows.
         let mut fresh: Vec<(usize, u32, i64)> = Vec::new();
         let key = |i: usize| keys.value(order[i].row as usize);
         let mut changes: Vec<PartitionChange> = Vec::new();
-        for (i, (ConsolidatedRow { row, weight, repeats }, slot)) in order.iter().zip(&slots).enumerate() {
+        for (i, (ConsolidatedRow { row, weight, repeats }, slot)) in
+            order.iter().zip(&slots).enumerate()
+        {
             if changes.last().is_none_or(|c| c.slot != *slot) {
-                changes.push(PartitionChange { slot: *slot, added: Vec::new(), weights: Vec::new() });
+                changes.push(PartitionChange {
+                    slot: *slot,
+                    added: Vec::new(),
+                    weights: Vec::new(),
+                });
             }
             let change = changes.last_mut().expect("one was pushed");
             let stored = self.find(*slot, keys.value(*row as usize));
             match stored {
                 // Equal keys imply equal rows here, except for the sign of zero.
-                Some(old) if self.repeats => match change.weights.last_mut().filter(|(r, _)| *repeats && *r == old) {
-                    Some((_, sum)) => *sum += weight,
-                    None => change.weights.push((old, self.rows.weight(old) + weight)),
-                },
+                Some(old) if self.repeats => {
+                    match change.weights.last_mut().filter(|(r, _)| *repeats && *r == old) {
+                        Some((_, sum)) => *sum += weight,
+                        None => change.weights.push((old, self.rows.weight(old) + weight)),
+                    }
+                }
                 Some(old) if *weight < 0 => change.weights.push((old, 0)),
-                None if self.repeats && fresh.last().is_some_and(|(last, ..)| key(*last) == key(i)) => {
+                None if self.repeats
+                    && fresh.last().is_some_and(|(last, ..)| key(*last) == key(i)) =>
+                {
                     fresh.last_mut().expect("it is there").2 += weight;
                 }
                 Some(_) | None if *weight > 0 => fresh.push((i, changes.len() as u32 - 1, *weight)),
-                _ => return Err(Error::internal(format!("a row left table {} and was not in it", self.table.desc.name))),
+                _ => {
+                    return Err(Error::internal(format!(
+                        "a row left table {} and was not in it",
+                        self.table.desc.name
+                    )));
+                }
             }
         }
         let picks = UInt32Array::from_iter_values(fresh.iter().map(|(i, ..)| order[*i].row));
         let added = compute::take_record_batch(rows.batch(), &picks)?;
-        let fresh_keys = BinaryArray::from_iter_values(fresh.iter().map(|(i, ..)| keys.value(order[*i].row as usize)));
+        let fresh_keys = BinaryArray::from_iter_values(
+            fresh.iter().map(|(i, ..)| keys.value(order[*i].row as usize)),
+        );
         let weights: Vec<i64> = fresh.iter().map(|(.., w)| *w).collect();
         let numbers = self.insert(added.columns(), &fresh_keys, &weights, false)?;
         for ((_, change, _), number) in fresh.iter().zip(numbers) {
@@ -308,14 +341,28 @@ impl SortedPartitions {
 
     /// [`SortedPartitions::changes`] for append-only rows of which only the first `limit` of a partition matter.
     /// Rows are chosen by their keys alone, so the other columns of those that lose are never copied.
-    pub fn first_changes(&mut self, epoch: Vec<Chunk>, limit: usize) -> Result<Vec<PartitionChange>> {
+    pub fn first_changes(
+        &mut self,
+        epoch: Vec<Chunk>,
+        limit: usize,
+    ) -> Result<Vec<PartitionChange>> {
         if self.repeats || epoch.is_empty() || epoch.iter().any(|chunk| chunk.weights().is_some()) {
             return self.changes(epoch);
         }
-        let parts = |column: usize| epoch.iter().map(|chunk| chunk.column(column).as_ref()).collect::<Vec<_>>();
-        let key_columns = self.table.desc.key.iter().map(|key| compute::concat(&parts(key.column))).collect::<Result<Vec<_>, _>>()?;
-        let places: Vec<(u32, u32)> =
-            (0..).zip(&epoch).flat_map(|(at, chunk)| (0..chunk.num_rows() as u32).map(move |row| (at, row))).collect();
+        let parts = |column: usize| {
+            epoch.iter().map(|chunk| chunk.column(column).as_ref()).collect::<Vec<_>>()
+        };
+        let key_columns = self
+            .table
+            .desc
+            .key
+            .iter()
+            .map(|key| compute::concat(&parts(key.column)))
+            .collect::<Result<Vec<_>, _>>()?;
+        let places: Vec<(u32, u32)> = (0..)
+            .zip(&epoch)
+            .flat_map(|(at, chunk)| (0..chunk.num_rows() as u32).map(move |row| (at, row)))
+            .collect();
         let keys = self.table.codec.encode(&key_columns, places.len())?;
         let slots = self.slots_of_keys(&key_columns[..self.partition.len()], places.len())?;
         let (mut changes, mut winners) = (Vec::new(), Vec::new());
@@ -323,8 +370,12 @@ impl SortedPartitions {
             let (slot, before) = (slots[run[0] as usize], winners.len());
             // The n-th new row qualifies if it sorts before the stored row that it would displace.
             let list = &self.lists[slot as usize];
-            let wins = |(row, last): &(&u32, usize)| list.get(*last).is_none_or(|last| keys.value(**row as usize) < self.bytes(*last));
-            winners.extend(run.iter().zip((0..limit).rev()).take_while(wins).map(|(row, _)| *row as usize));
+            let wins = |(row, last): &(&u32, usize)| {
+                list.get(*last).is_none_or(|last| keys.value(**row as usize) < self.bytes(*last))
+            };
+            winners.extend(
+                run.iter().zip((0..limit).rev()).take_while(wins).map(|(row, _)| *row as usize),
+            );
             self.vacant.extend((limit == 0).then_some(slot));
             changes.extend((winners.len() > before).then(|| PartitionChange {
                 slot,
@@ -334,13 +385,21 @@ impl SortedPartitions {
         }
         let mut numbers = Vec::with_capacity(winners.len());
         for piece in winners.chunks(INSERTED_ROWS) {
-            let picks: Vec<(usize, usize)> = piece.iter().map(|row| (places[*row].0 as usize, places[*row].1 as usize)).collect();
-            let columns =
-                (0..self.input.fields().len()).map(|at| compute::interleave(&parts(at), &picks)).collect::<Result<Vec<_>, _>>()?;
+            let picks: Vec<(usize, usize)> = piece
+                .iter()
+                .map(|row| (places[*row].0 as usize, places[*row].1 as usize))
+                .collect();
+            let columns = (0..self.input.fields().len())
+                .map(|at| compute::interleave(&parts(at), &picks))
+                .collect::<Result<Vec<_>, _>>()?;
             let keys = BinaryArray::from_iter_values(piece.iter().map(|row| keys.value(*row)));
             numbers.extend(self.insert(&columns, &keys, &vec![1; piece.len()], false)?);
         }
-        changes.iter_mut().flat_map(|change| &mut change.added).zip(numbers).for_each(|(added, number)| *added = number);
+        changes
+            .iter_mut()
+            .flat_map(|change| &mut change.added)
+            .zip(numbers)
+            .for_each(|(added, number)| *added = number);
         Ok(changes)
     }
 
@@ -348,9 +407,17 @@ impl SortedPartitions {
     pub fn affected_range(&self, change: &PartitionChange, reach: RecomputeExtent) -> Range<usize> {
         let list = &self.lists[change.slot as usize];
         let Some(margin) = reach.margin else { return 0..list.len() };
-        let keys = || change.added.iter().chain(change.weights.iter().map(|(row, _)| row)).filter_map(|row| self.key(*row));
+        let keys = || {
+            change
+                .added
+                .iter()
+                .chain(change.weights.iter().map(|(row, _)| row))
+                .filter_map(|row| self.key(*row))
+        };
         let by_bytes = |a: &&SortKey, b: &&SortKey| a.bytes.cmp(&b.bytes);
-        let (Some(first), Some(last)) = (keys().min_by(by_bytes), keys().max_by(by_bytes)) else { return 0..0 };
+        let (Some(first), Some(last)) = (keys().min_by(by_bytes), keys().max_by(by_bytes)) else {
+            return 0..0;
+        };
         let seen = |key: &SortKey| if reach.peers { key.peers as usize } else { key.bytes.len() };
         let (first, last) = (&first.bytes[..seen(first)], &last.bytes[..seen(last)]);
         let cut = |row: u32| {
@@ -361,19 +428,31 @@ impl SortedPartitions {
         if reach.to_end {
             return start..list.len();
         }
-        let behind =
-            if reach.peers { list.partition_point(|row| cut(*row) <= last) } else { list.partition_point(|row| self.bytes(*row) <= last) };
+        let behind = if reach.peers {
+            list.partition_point(|row| cut(*row) <= last)
+        } else {
+            list.partition_point(|row| self.bytes(*row) <= last)
+        };
         let mut end = (behind + margin).min(list.len());
-        while reach.peers && end > behind && end < list.len() && self.are_peers(list[end - 1], list[end]) {
+        while reach.peers
+            && end > behind
+            && end < list.len()
+            && self.are_peers(list[end - 1], list[end])
+        {
             end += 1;
         }
         start..end
     }
 
     /// The rows of a change with their weight deltas. Call this before applying it.
-    pub fn deltas<'a>(&'a self, change: &'a PartitionChange) -> impl Iterator<Item = (u32, i64)> + 'a {
+    pub fn deltas<'a>(
+        &'a self,
+        change: &'a PartitionChange,
+    ) -> impl Iterator<Item = (u32, i64)> + 'a {
         let added = change.added.iter().map(|row| (*row, self.rows.weight(*row)));
-        added.chain(change.weights.iter().map(|(row, weight)| (*row, weight - self.rows.weight(*row))))
+        added.chain(
+            change.weights.iter().map(|(row, weight)| (*row, weight - self.rows.weight(*row))),
+        )
     }
 
     /// How many entries of its list a change removes.
@@ -388,12 +467,17 @@ impl SortedPartitions {
         let few = (change.added.len() + change.weights.len()) * 16 < list.len();
         for (row, weight) in &change.weights {
             if *weight < 0 {
-                return Err(Error::internal(format!("table {} would hold a row with a negative multiplicity", self.table.desc.name)));
+                return Err(Error::internal(format!(
+                    "table {} would hold a row with a negative multiplicity",
+                    self.table.desc.name
+                )));
             }
             self.rows.set_weight(*row, *weight);
             if *weight == 0 {
                 self.left.push(*row);
-                if few && let Ok(at) = list.binary_search_by(|r| self.bytes(*r).cmp(self.bytes(*row))) {
+                if few
+                    && let Ok(at) = list.binary_search_by(|r| self.bytes(*r).cmp(self.bytes(*row)))
+                {
                     list.remove(at);
                 }
             }
@@ -479,6 +563,9 @@ impl SortedPartitions {
         let width = self.keys.iter().flatten().next().map_or(0, |k| k.bytes.len() + 16);
         // Lists are three quarters full, and the shortest takes 16 bytes.
         let lists = self.lists.capacity() * 24 + self.slots.len() * 12 + self.rows.live() * 16 / 3;
-        self.rows.memory_bytes() + self.slots.memory_bytes() + lists + self.keys.capacity() * (24 + width)
+        self.rows.memory_bytes()
+            + self.slots.memory_bytes()
+            + lists
+            + self.keys.capacity() * (24 + width)
     }
 }

@@ -49,7 +49,10 @@ pub fn first_rows(rows: &SortedPartitions, slot: u32, node: &TopNNode) -> (Vec<T
             return (entries, i);
         }
         let end = before.saturating_add(rows.weight(*row));
-        let (from, to) = (before.max(offset), if node.rank == RankFunction::RowNumber { end.min(limit) } else { end });
+        let (from, to) = (
+            before.max(offset),
+            if node.rank == RankFunction::RowNumber { end.min(limit) } else { end },
+        );
         before = end;
         if to <= from {
             continue;
@@ -57,14 +60,23 @@ pub fn first_rows(rows: &SortedPartitions, slot: u32, node: &TopNNode) -> (Vec<T
         if node.numbered && node.rank == RankFunction::RowNumber {
             entries.extend((from + 1..=to).map(|rank| TopNEntry { row: *row, copies: 1, rank }));
         } else {
-            entries.push(TopNEntry { row: *row, copies: to - from, rank: if node.numbered { number } else { 0 } });
+            entries.push(TopNEntry {
+                row: *row,
+                copies: to - from,
+                rank: if node.numbered { number } else { 0 },
+            });
         }
     }
     (entries, list.len())
 }
 
 /// Appends the delta between two sorted results.
-pub fn difference(rows: &SortedPartitions, before: &[TopNEntry], after: &[TopNEntry], out: &mut TopNDeltas) {
+pub fn difference(
+    rows: &SortedPartitions,
+    before: &[TopNEntry],
+    after: &[TopNEntry],
+    out: &mut TopNDeltas,
+) {
     let (mut i, mut j) = (0, 0);
     loop {
         let old_goes = match (before.get(i), after.get(j)) {

@@ -60,8 +60,16 @@ impl RecursionOperator {
         term: RecursiveTerm,
         tables: &dyn Fn(TableId) -> Result<TableDesc>,
     ) -> Result<Self> {
-        let rows = RecursionResult::new(row_errors::nullable(output), tables(node.state)?, node.distinct)?;
-        Ok(RecursionOperator { term, rows, phase: RecursionPhase::Start, barrier: None, max_rounds: MAX_ROUNDS, max_rows: MAX_ROWS })
+        let rows =
+            RecursionResult::new(row_errors::nullable(output), tables(node.state)?, node.distinct)?;
+        Ok(RecursionOperator {
+            term,
+            rows,
+            phase: RecursionPhase::Start,
+            barrier: None,
+            max_rounds: MAX_ROUNDS,
+            max_rows: MAX_ROWS,
+        })
     }
 
     /// Replaces the limits of rounds and rows, which a test cannot reach otherwise.
@@ -123,7 +131,8 @@ impl Operator for RecursionOperator {
                 Ok(OperatorStep::Again)
             }
             RecursionPhase::Adding => {
-                let full = self.rows.rounds > self.max_rounds + 1 || self.rows.added > self.max_rows;
+                let full =
+                    self.rows.rounds > self.max_rounds + 1 || self.rows.added > self.max_rows;
                 match self.rows.add_derived(self.max_rounds, full)? {
                     Some(chunk) => self.term.push(chunk, cx)?,
                     None if self.rows.retry() => {}
@@ -155,7 +164,11 @@ impl Operator for RecursionOperator {
     }
 
     fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
-        if rows.table == self.rows.table() { self.rows.load(&rows.rows) } else { self.term.supply(rows, cx) }
+        if rows.table == self.rows.table() {
+            self.rows.load(&rows.rows)
+        } else {
+            self.term.supply(rows, cx)
+        }
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {

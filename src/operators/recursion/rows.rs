@@ -92,7 +92,8 @@ fn overflow() -> Error {
 impl RecursionResult {
     /// An empty result with the given schema.
     pub fn new(schema: SchemaRef, table: TableDesc, distinct: bool) -> Result<Self> {
-        let mut types: Vec<DataType> = schema.fields().iter().map(|f| f.data_type().clone()).collect();
+        let mut types: Vec<DataType> =
+            schema.fields().iter().map(|f| f.data_type().clone()).collect();
         if !distinct {
             types.push(DataType::Int64);
         }
@@ -130,7 +131,10 @@ impl RecursionResult {
         let rounds: Int64Array = if first {
             Int64Array::from_value(0, chunk.num_rows())
         } else {
-            let from = chunk.column(width).as_primitive_opt::<Int64Type>().ok_or_else(|| Error::internal("rows came without a round"))?;
+            let from = chunk
+                .column(width)
+                .as_primitive_opt::<Int64Type>()
+                .ok_or_else(|| Error::internal("rows came without a round"))?;
             from.unary(|round| round + 1)
         };
         let mut columns: Vec<ArrayRef> = chunk.batch().columns()[..width].to_vec();
@@ -143,7 +147,8 @@ impl RecursionResult {
             let (round, record) = (rounds.value(i), self.records.record_mut(*slot));
             let founds = record[MULTIPLICITY] != 0 && round <= record[ROUND] as i64;
             let word = if founds { WELL_FOUNDED } else { OTHER };
-            record[word] = (record[word] as i64).checked_add(chunk.weight(i)).ok_or_else(overflow)? as u64;
+            record[word] =
+                (record[word] as i64).checked_add(chunk.weight(i)).ok_or_else(overflow)? as u64;
             record[LATEST] = record[LATEST].max(round as u64);
             self.shrunk |= chunk.weight(i) < 0;
             let before = record[FLAGS];
@@ -193,12 +198,17 @@ impl RecursionResult {
         {
             let record = self.records.record_mut(slot);
             record[FLAGS] &= !QUEUED;
-            let is_lost = self.distinct && record[MULTIPLICITY] != 0 && record[WELL_FOUNDED] as i64 <= 0;
+            let is_lost =
+                self.distinct && record[MULTIPLICITY] != 0 && record[WELL_FOUNDED] as i64 <= 0;
             if is_lost {
-                record[OTHER] = (record[OTHER] as i64).checked_add(record[WELL_FOUNDED] as i64).ok_or_else(overflow)? as u64;
+                record[OTHER] = (record[OTHER] as i64)
+                    .checked_add(record[WELL_FOUNDED] as i64)
+                    .ok_or_else(overflow)? as u64;
                 record[WELL_FOUNDED] = 0;
             }
-            if (is_lost || !self.distinct || record[MULTIPLICITY] == 0) && record[FLAGS] & WAITING == 0 {
+            if (is_lost || !self.distinct || record[MULTIPLICITY] == 0)
+                && record[FLAGS] & WAITING == 0
+            {
                 record[FLAGS] |= WAITING;
                 self.waiting.push(slot);
             }
@@ -250,7 +260,9 @@ impl RecursionResult {
         {
             let record = self.records.record_mut(slot);
             record[FLAGS] &= !QUEUED;
-            let derived = (record[WELL_FOUNDED] as i64).checked_add(record[OTHER] as i64).ok_or_else(overflow)?;
+            let derived = (record[WELL_FOUNDED] as i64)
+                .checked_add(record[OTHER] as i64)
+                .ok_or_else(overflow)?;
             let held = match self.distinct {
                 true if record[MULTIPLICITY] != 0 || derived <= 0 => continue,
                 true if full => {
@@ -324,10 +336,13 @@ impl RecursionResult {
         let mut slots = std::mem::take(&mut self.slots);
         self.records.find_or_insert(&batch.columns()[..width], batch.num_rows(), &mut slots)?;
         for (column, word) in batch.columns()[width..].iter().zip(STORED) {
-            let values = column
-                .as_primitive_opt::<Int64Type>()
-                .ok_or_else(|| Error::corruption("the stored counts of a recursion are not integers"))?;
-            slots.iter().zip(values.values()).for_each(|(slot, value)| self.records.record_mut(*slot)[word] = *value as u64);
+            let values = column.as_primitive_opt::<Int64Type>().ok_or_else(|| {
+                Error::corruption("the stored counts of a recursion are not integers")
+            })?;
+            slots
+                .iter()
+                .zip(values.values())
+                .for_each(|(slot, value)| self.records.record_mut(*slot)[word] = *value as u64);
         }
         for slot in &slots {
             let record = self.records.record_mut(*slot);
@@ -348,7 +363,8 @@ impl RecursionResult {
         let (mut written, mut deleted, mut unused) = (Vec::new(), Vec::new(), Vec::new());
         for slot in std::mem::take(&mut self.unsaved) {
             let record = self.records.record_mut(slot);
-            let is_unused = record[MULTIPLICITY] == 0 && record[WELL_FOUNDED] == 0 && record[OTHER] == 0;
+            let is_unused =
+                record[MULTIPLICITY] == 0 && record[WELL_FOUNDED] == 0 && record[OTHER] == 0;
             if !is_unused || record[FLAGS] & PERSISTED != 0 {
                 written.push(slot);
                 deleted.push(is_unused);
@@ -361,7 +377,9 @@ impl RecursionResult {
         }
         let mut columns = self.records.key_columns(&written)?;
         for word in STORED {
-            columns.push(Arc::new(Int64Array::from_iter_values(written.iter().map(|s| self.records.record(*s)[word] as i64))));
+            columns.push(Arc::new(Int64Array::from_iter_values(
+                written.iter().map(|s| self.records.record(*s)[word] as i64),
+            )));
         }
         let write = self.table.write(columns, &deleted)?;
         for slot in unused {
@@ -379,7 +397,10 @@ impl RecursionResult {
 
     /// Bytes of memory held.
     pub fn memory_bytes(&self) -> usize {
-        let lists = self.queue.now.capacity() + self.queue.next.capacity() + self.waiting.capacity() + self.unsaved.capacity();
+        let lists = self.queue.now.capacity()
+            + self.queue.next.capacity()
+            + self.waiting.capacity()
+            + self.unsaved.capacity();
         self.records.memory_bytes() + lists * 4 + self.changed.capacity() * 16
     }
 }

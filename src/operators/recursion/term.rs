@@ -62,7 +62,8 @@ impl RecursiveTerm {
     /// Pushes rows of a relation that the term joins.
     pub fn push_other(&mut self, port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         let step = self.steps.iter().position(|s| s.other == Some(port));
-        let step = step.ok_or_else(|| Error::internal(format!("the recursion has no port {port}")))?;
+        let step =
+            step.ok_or_else(|| Error::internal(format!("the recursion has no port {port}")))?;
         let joined = &mut self.steps[step];
         joined.operator.push(1 - joined.port, chunk, cx)?;
         self.at = Some((step, step));
@@ -84,7 +85,9 @@ impl RecursiveTerm {
             OperatorStep::Done => self.at = (step > first).then(|| (step - 1, first)),
             OperatorStep::Again => {}
             OperatorStep::Need(requests) => return Ok(TermProgress::Need(requests)),
-            OperatorStep::Emit(chunk) if step + 1 == self.steps.len() => return Ok(TermProgress::Out(chunk)),
+            OperatorStep::Emit(chunk) if step + 1 == self.steps.len() => {
+                return Ok(TermProgress::Out(chunk));
+            }
             OperatorStep::Emit(chunk) => {
                 self.enter(step + 1, chunk, cx)?;
                 self.at = Some((step + 1, first));
@@ -96,7 +99,10 @@ impl RecursiveTerm {
     /// Gives state to the operator that asked for it.
     pub fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
         let owner = self.steps.iter_mut().find(|s| s.tables.contains(&rows.table));
-        owner.ok_or_else(|| Error::internal(format!("no operator requested table {}", rows.table)))?.operator.supply(rows, cx)
+        owner
+            .ok_or_else(|| Error::internal(format!("no operator requested table {}", rows.table)))?
+            .operator
+            .supply(rows, cx)
     }
 
     /// Closes the epoch in every operator. This emits nothing, because linear operators and joins process each chunk immediately.

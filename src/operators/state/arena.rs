@@ -40,8 +40,19 @@ pub struct ArenaChanges {
 impl RowArena {
     /// An empty arena for rows of a schema.
     pub fn new(schema: &Schema) -> Result<Self> {
-        let columns = schema.fields().iter().map(|f| ArenaColumn::new(f.data_type().clone())).collect::<Result<_>>()?;
-        Ok(RowArena { columns, weights: Vec::new(), flags: Vec::new(), free: Vec::new(), changed: Vec::new(), live: 0 })
+        let columns = schema
+            .fields()
+            .iter()
+            .map(|f| ArenaColumn::new(f.data_type().clone()))
+            .collect::<Result<_>>()?;
+        Ok(RowArena {
+            columns,
+            weights: Vec::new(),
+            flags: Vec::new(),
+            free: Vec::new(),
+            changed: Vec::new(),
+            live: 0,
+        })
     }
 
     /// The number of live rows.
@@ -155,7 +166,9 @@ impl RowArena {
     pub fn gather_weighted(&self, column: usize, rows: &[u32]) -> Result<ArrayRef> {
         match self.columns.get(column) {
             Some(column) => column.gather(rows),
-            None => Ok(Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| self.weight(*row))))),
+            None => {
+                Ok(Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| self.weight(*row)))))
+            }
         }
     }
 
@@ -167,9 +180,14 @@ impl RowArena {
     /// The writes of all changes since the last checkpoint. Their strings replace the arena's own, so that memory holds them once.
     pub fn checkpoint(&mut self, table: &StateTable) -> Result<Vec<TableWrite>> {
         let changes = self.changes();
-        let writes = table.write_rows(&changes.rows, &changes.deleted, &|column, rows| self.gather_weighted(column, rows))?;
+        let writes = table.write_rows(&changes.rows, &changes.deleted, &|column, rows| {
+            self.gather_weighted(column, rows)
+        })?;
         for (write, rows) in writes.iter().filter(|(write, _)| write.tombstones.is_none()) {
-            self.columns.iter_mut().zip(write.rows.columns()).for_each(|(column, written)| column.share(written, rows));
+            self.columns
+                .iter_mut()
+                .zip(write.rows.columns())
+                .for_each(|(column, written)| column.share(written, rows));
         }
         self.checkpointed();
         Ok(writes.into_iter().map(|(write, _)| write).collect())
@@ -219,7 +237,10 @@ impl RowArena {
     /// Bytes of memory held.
     pub fn memory_bytes(&self) -> usize {
         let columns: usize = self.columns.iter().map(ArenaColumn::memory_bytes).sum();
-        columns + self.weights.capacity() * 8 + self.flags.capacity() + (self.free.capacity() + self.changed.capacity()) * 4
+        columns
+            + self.weights.capacity() * 8
+            + self.flags.capacity()
+            + (self.free.capacity() + self.changed.capacity()) * 4
     }
 }
 
@@ -227,7 +248,9 @@ impl RowArena {
 pub fn split_weights(batch: &RecordBatch) -> Result<(Vec<ArrayRef>, Vec<i64>)> {
     use arrow::array::AsArray;
     let mut columns = batch.columns().to_vec();
-    let weights = columns.pop().ok_or_else(|| eddyline_types::Error::internal("a state row has no weight column"))?;
+    let weights = columns
+        .pop()
+        .ok_or_else(|| eddyline_types::Error::internal("a state row has no weight column"))?;
     let weights = weights
         .as_primitive_opt::<arrow::datatypes::Int64Type>()
         .ok_or_else(|| eddyline_types::Error::internal("a weight column is not int64"))?;

@@ -70,13 +70,23 @@ impl ByteSlabs {
 
     #[inline]
     fn append(&mut self, value: &[u8]) -> SlabSpan {
-        if self.slabs.get(self.current).is_none_or(|slab| slab.own.capacity() - slab.own.len() < value.len()) {
+        if self
+            .slabs
+            .get(self.current)
+            .is_none_or(|slab| slab.own.capacity() - slab.own.len() < value.len())
+        {
             let size = (self.used / 4).clamp(FIRST, SLAB).max(value.len());
             let spare = self.spare.pop_if(|_| value.len() <= SLAB);
-            self.current = spare.unwrap_or_else(|| self.add(ByteSlab { own: Vec::with_capacity(size), ..ByteSlab::default() }));
+            self.current = spare.unwrap_or_else(|| {
+                self.add(ByteSlab { own: Vec::with_capacity(size), ..ByteSlab::default() })
+            });
         }
         let slab = &mut self.slabs[self.current];
-        let span = SlabSpan { slab: self.current as u32, start: slab.own.len() as u32, len: value.len() as u32 };
+        let span = SlabSpan {
+            slab: self.current as u32,
+            start: slab.own.len() as u32,
+            len: value.len() as u32,
+        };
         slab.own.extend_from_slice(value);
         slab.live += value.len();
         self.used += value.len();
@@ -99,10 +109,16 @@ impl ByteSlabs {
 
     /// Moves rows to a buffer that has their values one after the other.
     pub fn share(&mut self, values: &Buffer, rows: &[u32]) {
-        if !(MIN_SHARED_BYTES.max(rows.len() * MIN_SHARED_VALUE)..=u32::MAX as usize).contains(&values.len()) {
+        if !(MIN_SHARED_BYTES.max(rows.len() * MIN_SHARED_VALUE)..=u32::MAX as usize)
+            .contains(&values.len())
+        {
             return;
         }
-        let slab = self.add(ByteSlab { own: Vec::new(), shared: Some(values.clone()), live: values.len() }) as u32;
+        let slab = self.add(ByteSlab {
+            own: Vec::new(),
+            shared: Some(values.clone()),
+            live: values.len(),
+        }) as u32;
         self.used += values.len();
         let mut start = 0;
         for row in rows.iter().map(|row| *row as usize) {
@@ -117,7 +133,11 @@ impl ByteSlabs {
     #[inline]
     pub fn get(&self, row: usize) -> &[u8] {
         let SlabSpan { slab, start, len } = self.spans[row];
-        if len == 0 { &[] } else { &self.slabs[slab as usize].bytes()[start as usize..][..len as usize] }
+        if len == 0 {
+            &[]
+        } else {
+            &self.slabs[slab as usize].bytes()[start as usize..][..len as usize]
+        }
     }
 
     /// Frees a row's value.
@@ -203,8 +223,13 @@ mod tests {
             blob.set(row, &value).unwrap();
             model[row] = value;
             if round % 7000 == 6999 {
-                let rows: Vec<u32> = (0..blob.spans.len() as u32).rev().filter(|row| row % 5 != round / 7000).collect();
-                let written = Buffer::from_vec(rows.iter().map(|row| blob.get(*row as usize)).collect::<Vec<_>>().concat());
+                let rows: Vec<u32> = (0..blob.spans.len() as u32)
+                    .rev()
+                    .filter(|row| row % 5 != round / 7000)
+                    .collect();
+                let written = Buffer::from_vec(
+                    rows.iter().map(|row| blob.get(*row as usize)).collect::<Vec<_>>().concat(),
+                );
                 blob.share(&written, &rows);
                 assert_eq!(written.strong_count(), 2);
             }
@@ -214,7 +239,11 @@ mod tests {
         }
         assert!((0..3000).all(|row| blob.get(row) == model[row]));
         let live: usize = model.iter().map(Vec::len).sum();
-        assert!(blob.memory_bytes() < 3 * live + (4 << 20), "garbage goes: {} bytes for {live}", blob.memory_bytes());
+        assert!(
+            blob.memory_bytes() < 3 * live + (4 << 20),
+            "garbage goes: {} bytes for {live}",
+            blob.memory_bytes()
+        );
         let kept: Vec<u32> = (0..3000).rev().step_by(7).collect();
         blob.keep(&kept);
         assert!(kept.iter().enumerate().all(|(new, old)| blob.get(new) == model[*old as usize]));

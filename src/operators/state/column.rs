@@ -5,8 +5,8 @@
 
 use super::byte_slabs::ByteSlabs;
 use arrow::array::{
-    Array, ArrayData, ArrayRef, AsArray, BinaryArray, BooleanArray, LargeBinaryArray, LargeStringArray, OffsetSizeTrait, StringArray,
-    make_array,
+    Array, ArrayData, ArrayRef, AsArray, BinaryArray, BooleanArray, LargeBinaryArray,
+    LargeStringArray, OffsetSizeTrait, StringArray, make_array,
 };
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
 use arrow::datatypes::DataType;
@@ -46,7 +46,8 @@ pub struct ArenaColumn {
 /// a file may be 8-byte aligned.
 macro_rules! typed {
     ($data:expr, $width:ty) => {
-        &aligned_for::<$width>(&$data.buffers()[0]).typed_data::<$width>()[$data.offset()..$data.offset() + $data.len()]
+        &aligned_for::<$width>(&$data.buffers()[0]).typed_data::<$width>()
+            [$data.offset()..$data.offset() + $data.len()]
     };
 }
 
@@ -71,14 +72,19 @@ impl ArenaColumn {
     pub fn new(data_type: DataType) -> Result<Self> {
         let values = match &data_type {
             DataType::Boolean => ColumnStorage::Bool(Vec::new()),
-            DataType::Utf8 | DataType::LargeUtf8 | DataType::Binary | DataType::LargeBinary => ColumnStorage::Blob(ByteSlabs::default()),
+            DataType::Utf8 | DataType::LargeUtf8 | DataType::Binary | DataType::LargeBinary => {
+                ColumnStorage::Blob(ByteSlabs::default())
+            }
             other => match other.primitive_width() {
                 Some(1) => ColumnStorage::W1(Vec::new()),
                 Some(2) => ColumnStorage::W2(Vec::new()),
                 Some(4) => ColumnStorage::W4(Vec::new()),
                 Some(8) => ColumnStorage::W8(Vec::new()),
                 Some(16) => ColumnStorage::W16(Vec::new()),
-                _ => ColumnStorage::Rows(ByteSlabs::default(), Box::new(RowConverter::new(vec![SortField::new(other.clone())])?)),
+                _ => ColumnStorage::Rows(
+                    ByteSlabs::default(),
+                    Box::new(RowConverter::new(vec![SortField::new(other.clone())])?),
+                ),
             },
         };
         Ok(ArenaColumn { data_type, values, valid: None, rows: 0 })
@@ -167,9 +173,13 @@ impl ArenaColumn {
         let has_nil = slots.contains(&NIL);
         match &self.valid {
             None if !has_nil => None,
-            None => Some(NullBuffer::new(BooleanBuffer::collect_bool(slots.len(), |i| slots[i] != NIL))),
+            None => {
+                Some(NullBuffer::new(BooleanBuffer::collect_bool(slots.len(), |i| slots[i] != NIL)))
+            }
             Some(valid) => {
-                let nulls = BooleanBuffer::collect_bool(slots.len(), |i| slots[i] != NIL && valid[slots[i] as usize] != 0);
+                let nulls = BooleanBuffer::collect_bool(slots.len(), |i| {
+                    slots[i] != NIL && valid[slots[i] as usize] != 0
+                });
                 Some(NullBuffer::new(nulls)).filter(|n| n.null_count() > 0)
             }
         }
@@ -206,13 +216,18 @@ impl ArenaColumn {
             ColumnStorage::W8(v) => gather_fixed(v, slots),
             ColumnStorage::W16(v) => gather_fixed(v, slots),
             ColumnStorage::Bool(v) => {
-                let bits = BooleanBuffer::collect_bool(slots.len(), |i| slots[i] != NIL && v[slots[i] as usize]);
+                let bits = BooleanBuffer::collect_bool(slots.len(), |i| {
+                    slots[i] != NIL && v[slots[i] as usize]
+                });
                 return Ok(std::sync::Arc::new(BooleanArray::new(bits, nulls)));
             }
             ColumnStorage::Blob(blob) => return gather_blob(&self.data_type, blob, slots, nulls),
             ColumnStorage::Rows(blob, converter) => return gather_rows(blob, converter, slots),
         };
-        let builder = ArrayData::builder(self.data_type.clone()).len(slots.len()).add_buffer(buffer).nulls(nulls);
+        let builder = ArrayData::builder(self.data_type.clone())
+            .len(slots.len())
+            .add_buffer(buffer)
+            .nulls(nulls);
         Ok(make_array(builder.build()?))
     }
 
@@ -235,13 +250,23 @@ pub(super) fn keep_fixed<T: Copy>(values: &mut Vec<T>, slots: &[u32]) {
     *values = slots.iter().map(|slot| values[*slot as usize]).collect();
 }
 
-fn gather_fixed<T: Copy + Default + arrow::datatypes::ArrowNativeType>(values: &[T], slots: &[u32]) -> Buffer {
-    let out: Vec<T> = slots.iter().map(|s| values.get(*s as usize).copied().unwrap_or_default()).collect();
+fn gather_fixed<T: Copy + Default + arrow::datatypes::ArrowNativeType>(
+    values: &[T],
+    slots: &[u32],
+) -> Buffer {
+    let out: Vec<T> =
+        slots.iter().map(|s| values.get(*s as usize).copied().unwrap_or_default()).collect();
     Buffer::from_vec(out)
 }
 
-fn gather_blob(data_type: &DataType, blob: &ByteSlabs, slots: &[u32], nulls: Option<NullBuffer>) -> Result<ArrayRef> {
-    let values: Vec<&[u8]> = slots.iter().map(|s| if *s == NIL { &[] } else { blob.get(*s as usize) }).collect();
+fn gather_blob(
+    data_type: &DataType,
+    blob: &ByteSlabs,
+    slots: &[u32],
+    nulls: Option<NullBuffer>,
+) -> Result<ArrayRef> {
+    let values: Vec<&[u8]> =
+        slots.iter().map(|s| if *s == NIL { &[] } else { blob.get(*s as usize) }).collect();
     let lengths = values.iter().map(|value| value.len());
     let total: usize = lengths.clone().sum();
     // One wide value may be gathered for many rows.
@@ -251,14 +276,20 @@ fn gather_blob(data_type: &DataType, blob: &ByteSlabs, slots: &[u32], nulls: Opt
     let mut bytes = Vec::with_capacity(total);
     for values in values.chunks(PREFETCHED) {
         // Independent loads overlap their cache misses, which a copy's do not.
-        std::hint::black_box(values.iter().fold(0, |sum, value| sum ^ value.first().unwrap_or(&0) ^ value.last().unwrap_or(&0)));
+        std::hint::black_box(
+            values.iter().fold(0, |sum, value| {
+                sum ^ value.first().unwrap_or(&0) ^ value.last().unwrap_or(&0)
+            }),
+        );
         values.iter().for_each(|value| bytes.extend_from_slice(value));
     }
     let bytes = Buffer::from_vec(bytes);
     if matches!(data_type, DataType::LargeUtf8 | DataType::LargeBinary) {
         let offsets = OffsetBuffer::<i64>::from_lengths(lengths);
         return Ok(match data_type {
-            DataType::LargeUtf8 => std::sync::Arc::new(LargeStringArray::try_new(offsets, bytes, nulls)?),
+            DataType::LargeUtf8 => {
+                std::sync::Arc::new(LargeStringArray::try_new(offsets, bytes, nulls)?)
+            }
             _ => std::sync::Arc::new(LargeBinaryArray::try_new(offsets, bytes, nulls)?),
         });
     }
@@ -274,7 +305,8 @@ fn gather_blob(data_type: &DataType, blob: &ByteSlabs, slots: &[u32], nulls: Opt
 
 fn gather_rows(blob: &ByteSlabs, converter: &RowConverter, slots: &[u32]) -> Result<ArrayRef> {
     let parser = converter.parser();
-    let rows: Vec<_> = slots.iter().filter(|s| **s != NIL).map(|s| parser.parse(blob.get(*s as usize))).collect();
+    let rows: Vec<_> =
+        slots.iter().filter(|s| **s != NIL).map(|s| parser.parse(blob.get(*s as usize))).collect();
     let dense = converter.convert_rows(rows)?.remove(0);
     let mut next = 0;
     let picks: arrow::array::UInt32Array = slots
@@ -288,10 +320,21 @@ fn gather_rows(blob: &ByteSlabs, converter: &RowConverter, slots: &[u32]) -> Res
     Ok(arrow::compute::take(&dense, &picks, None)?)
 }
 
-fn store_bytes<O: OffsetSizeTrait>(blob: &mut ByteSlabs, slots: &[u32], data: &ArrayData) -> Result<()> {
+fn store_bytes<O: OffsetSizeTrait>(
+    blob: &mut ByteSlabs,
+    slots: &[u32],
+    data: &ArrayData,
+) -> Result<()> {
     let (offsets, bytes) = (data.buffer::<O>(0), data.buffers()[1].as_slice());
     for (i, slot) in slots.iter().enumerate().filter(|(_, s)| **s != NIL) {
-        blob.set(*slot as usize, if data.is_valid(i) { &bytes[offsets[i].as_usize()..offsets[i + 1].as_usize()] } else { &[] })?;
+        blob.set(
+            *slot as usize,
+            if data.is_valid(i) {
+                &bytes[offsets[i].as_usize()..offsets[i + 1].as_usize()]
+            } else {
+                &[]
+            },
+        )?;
     }
     Ok(())
 }
@@ -309,12 +352,19 @@ mod tests {
         let value = |n| IntervalMonthDayNano::new(n, -n, i64::from(n) << 40);
         let all: Vec<IntervalMonthDayNano> = (0..5).map(value).collect();
         let mut words = vec![0u64];
-        words.extend(all.iter().flat_map(|v| [u64::from(v.months as u32) | u64::from(v.days as u32) << 32, v.nanoseconds as u64]));
+        words.extend(all.iter().flat_map(|v| {
+            [u64::from(v.months as u32) | u64::from(v.days as u32) << 32, v.nanoseconds as u64]
+        }));
         let buffer = Buffer::from_vec(words);
         for start in [0, 8] {
             // One of the two is not at a multiple of 16.
-            let array = IntervalMonthDayNanoArray::new(ScalarBuffer::new(buffer.slice_with_length(start, 64), 0, 4), None);
-            let expected: ArrayRef = Arc::new(IntervalMonthDayNanoArray::from_iter_values(array.values().iter().copied()));
+            let array = IntervalMonthDayNanoArray::new(
+                ScalarBuffer::new(buffer.slice_with_length(start, 64), 0, 4),
+                None,
+            );
+            let expected: ArrayRef = Arc::new(IntervalMonthDayNanoArray::from_iter_values(
+                array.values().iter().copied(),
+            ));
             let mut column = ArenaColumn::new(array.data_type().clone()).unwrap();
             column.put(&(Arc::new(array) as ArrayRef), &[0, 1, 2, 3], 4).unwrap();
             assert_eq!(&column.gather(&[0, 1, 2, 3]).unwrap(), &expected, "from byte {start}");

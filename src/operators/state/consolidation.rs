@@ -32,12 +32,19 @@ pub struct ConsolidatedRow {
 
 impl ConsolidatedChunk {
     /// Consolidates `chunks`. A key may keep several distinct rows, such as an old and a new version.
-    pub fn of(table: &StateTable, schema: &SchemaRef, chunks: Vec<Chunk>) -> Result<ConsolidatedChunk> {
+    pub fn of(
+        table: &StateTable,
+        schema: &SchemaRef,
+        chunks: Vec<Chunk>,
+    ) -> Result<ConsolidatedChunk> {
         let rows = Chunk::concat(schema, &chunks)?;
         let keys = table.keys(rows.batch().columns(), rows.num_rows())?;
         let sorted = key_order(&keys);
-        let left =
-            |i: usize| ConsolidatedRow { row: sorted.rows[i], weight: rows.weight(sorted.rows[i] as usize), repeats: sorted.repeats(i) };
+        let left = |i: usize| ConsolidatedRow {
+            row: sorted.rows[i],
+            weight: rows.weight(sorted.rows[i] as usize),
+            repeats: sorted.repeats(i),
+        };
         let mut order: Vec<ConsolidatedRow> = (0..sorted.rows.len()).map(left).collect();
         if sorted.repeats.is_some() {
             order = sum_equal_rows(&rows, &order)?;
@@ -53,7 +60,10 @@ impl ConsolidatedChunk {
             return Ok(true);
         }
         let net = Self::of(table, schema, std::mem::take(chunks))?;
-        let rows = compute::take_record_batch(net.rows.batch(), &net.order.iter().map(|left| left.row).collect::<UInt32Array>())?;
+        let rows = compute::take_record_batch(
+            net.rows.batch(),
+            &net.order.iter().map(|left| left.row).collect::<UInt32Array>(),
+        )?;
         chunks.push(Chunk::compacted(rows, net.order.iter().map(|left| left.weight).collect())?);
         Ok(bytes(chunks) <= limit)
     }
@@ -68,7 +78,13 @@ impl ConsolidatedChunk {
 fn sum_equal_rows(rows: &Chunk, order: &[ConsolidatedRow]) -> Result<Vec<ConsolidatedRow>> {
     let shared = |i: usize| order[i].repeats || order.get(i + 1).is_some_and(|next| next.repeats);
     let members: Vec<u32> = (0..order.len()).filter(|i| shared(*i)).map(|i| order[i].row).collect();
-    let fields = rows.batch().schema().fields().iter().map(|f| SortField::new(f.data_type().clone())).collect();
+    let fields = rows
+        .batch()
+        .schema()
+        .fields()
+        .iter()
+        .map(|f| SortField::new(f.data_type().clone()))
+        .collect();
     let converter = RowConverter::new(fields)?;
     let taken = compute::take_record_batch(rows.batch(), &UInt32Array::from(members))?;
     let bytes = converter.convert_columns(taken.columns())?;
@@ -87,11 +103,20 @@ fn sum_equal_rows(rows: &Chunk, order: &[ConsolidatedRow]) -> Result<Vec<Consoli
         for (k, left) in group.iter().enumerate() {
             let row = bytes.row(start + k);
             let same = match &mut index {
-                Some(index) => Some(*index.entry(row).or_insert(kept.len())).filter(|i| *i < kept.len()),
-                None => (first..kept.len()).find(|i| bytes.row(start + kept[*i].row as usize) == row),
+                Some(index) => {
+                    Some(*index.entry(row).or_insert(kept.len())).filter(|i| *i < kept.len())
+                }
+                None => {
+                    (first..kept.len()).find(|i| bytes.row(start + kept[*i].row as usize) == row)
+                }
             };
             match same {
-                Some(i) => kept[i].weight = kept[i].weight.checked_add(left.weight).ok_or_else(|| Error::internal("weight overflow"))?,
+                Some(i) => {
+                    kept[i].weight = kept[i]
+                        .weight
+                        .checked_add(left.weight)
+                        .ok_or_else(|| Error::internal("weight overflow"))?
+                }
                 None => kept.push(ConsolidatedRow { row: k as u32, ..*left }),
             }
         }

@@ -18,7 +18,11 @@ impl EvictionOrder {
         times.for_each(|time| *counts.entry(time).or_default() += 1);
         let (mut left, mut chosen) = (room, EvictionOrder { oldest: 0, share: 1.0, taken: 0.0 });
         for (time, count) in counts.into_iter().rev() {
-            chosen = EvictionOrder { oldest: time, share: (left as f64 / count as f64).min(1.0), taken: 0.0 };
+            chosen = EvictionOrder {
+                oldest: time,
+                share: (left as f64 / count as f64).min(1.0),
+                taken: 0.0,
+            };
             if count >= left {
                 break;
             }

@@ -57,21 +57,27 @@ fn combine(column: &ArrayRef, out: &mut [u64]) -> Result<()> {
         DataType::Boolean => {
             let values = column.as_boolean();
             for (i, h) in out.iter_mut().enumerate() {
-                *h = mix(*h, if values.is_null(i) { NULL_HASH } else { u64::from(values.value(i)) });
+                *h =
+                    mix(*h, if values.is_null(i) { NULL_HASH } else { u64::from(values.value(i)) });
             }
         }
         DataType::Utf8 => variable(out, column, |i| column.as_string::<i32>().value(i).as_bytes()),
-        DataType::LargeUtf8 => variable(out, column, |i| column.as_string::<i64>().value(i).as_bytes()),
+        DataType::LargeUtf8 => {
+            variable(out, column, |i| column.as_string::<i64>().value(i).as_bytes())
+        }
         DataType::Binary => variable(out, column, |i| column.as_binary::<i32>().value(i)),
         DataType::LargeBinary => variable(out, column, |i| column.as_binary::<i64>().value(i)),
-        DataType::Utf8View => variable(out, column, |i| column.as_string_view().value(i).as_bytes()),
+        DataType::Utf8View => {
+            variable(out, column, |i| column.as_string_view().value(i).as_bytes())
+        }
         DataType::BinaryView => variable(out, column, |i| column.as_binary_view().value(i)),
         other => match other.primitive_width() {
             Some(1) => fixed!(column.to_data(), nulls, out, u8, u64::from),
             Some(2) => fixed!(column.to_data(), nulls, out, u16, u64::from),
             Some(4) => fixed!(column.to_data(), nulls, out, u32, u64::from),
             Some(8) => fixed!(column.to_data(), nulls, out, u64, |v| v),
-            Some(16) => fixed!(column.to_data(), nulls, out, i128, |v: i128| (v as u64) ^ mix(0, (v >> 64) as u64)),
+            Some(16) => fixed!(column.to_data(), nulls, out, i128, |v: i128| (v as u64)
+                ^ mix(0, (v >> 64) as u64)),
             _ => {
                 let converter = RowConverter::new(vec![SortField::new(other.clone())])?;
                 let rows = converter.convert_columns(std::slice::from_ref(column))?;

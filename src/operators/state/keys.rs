@@ -73,33 +73,55 @@ pub fn widen(column: &ArrayRef, out: &mut Vec<u64>) -> Result<()> {
     let range = data.offset()..data.offset() + data.len();
     match data.data_type().primitive_width() {
         Some(8) => out.extend_from_slice(&data.buffers()[0].typed_data::<u64>()[range]),
-        Some(4) => out.extend(data.buffers()[0].typed_data::<i32>()[range].iter().map(|v| i64::from(*v) as u64)),
-        Some(2) => out.extend(data.buffers()[0].typed_data::<i16>()[range].iter().map(|v| i64::from(*v) as u64)),
-        _ => return Err(Error::internal(format!("{} is not an integer-like key", column.data_type()))),
+        Some(4) => out.extend(
+            data.buffers()[0].typed_data::<i32>()[range].iter().map(|v| i64::from(*v) as u64),
+        ),
+        Some(2) => out.extend(
+            data.buffers()[0].typed_data::<i16>()[range].iter().map(|v| i64::from(*v) as u64),
+        ),
+        _ => {
+            return Err(Error::internal(format!(
+                "{} is not an integer-like key",
+                column.data_type()
+            )));
+        }
     }
     Ok(())
 }
 
 /// The inverse of [`widen`].
-pub fn narrow(data_type: &DataType, values: Vec<u64>, nulls: Option<NullBuffer>) -> Result<ArrayRef> {
+pub fn narrow(
+    data_type: &DataType,
+    values: Vec<u64>,
+    nulls: Option<NullBuffer>,
+) -> Result<ArrayRef> {
     let len = values.len();
     let buffer = match data_type.primitive_width() {
         Some(4) => Buffer::from_vec(values.into_iter().map(|v| v as u32).collect::<Vec<_>>()),
         Some(2) => Buffer::from_vec(values.into_iter().map(|v| v as u16).collect::<Vec<_>>()),
         _ => Buffer::from_vec(values),
     };
-    Ok(make_array(ArrayData::builder(data_type.clone()).len(len).add_buffer(buffer).nulls(nulls).build()?))
+    Ok(make_array(
+        ArrayData::builder(data_type.clone()).len(len).add_buffer(buffer).nulls(nulls).build()?,
+    ))
 }
 
 /// Floats with -0 as 0 and one NaN; other columns as they are.
 pub fn canonical(column: &ArrayRef) -> ArrayRef {
-    fn map<T: ArrowPrimitiveType>(column: &ArrayRef, f: impl Fn(T::Native) -> T::Native) -> ArrayRef {
+    fn map<T: ArrowPrimitiveType>(
+        column: &ArrayRef,
+        f: impl Fn(T::Native) -> T::Native,
+    ) -> ArrayRef {
         let array: PrimitiveArray<T> = column.as_primitive::<T>().unary(f);
         Arc::new(array)
     }
     match column.data_type() {
-        DataType::Float64 => map::<Float64Type>(column, |v| if v.is_nan() { f64::NAN } else { v + 0.0 }),
-        DataType::Float32 => map::<Float32Type>(column, |v| if v.is_nan() { f32::NAN } else { v + 0.0 }),
+        DataType::Float64 => {
+            map::<Float64Type>(column, |v| if v.is_nan() { f64::NAN } else { v + 0.0 })
+        }
+        DataType::Float32 => {
+            map::<Float32Type>(column, |v| if v.is_nan() { f32::NAN } else { v + 0.0 })
+        }
         _ => column.clone(),
     }
 }
@@ -114,9 +136,12 @@ impl KeyTable {
     pub fn new(types: &[DataType], extra: usize) -> Result<Self> {
         let kind = match types {
             [] => KeyStorage::Unit,
-            [one] if is_integer_like(one) => KeyStorage::Integer { data_type: one.clone(), null_slot: None },
+            [one] if is_integer_like(one) => {
+                KeyStorage::Integer { data_type: one.clone(), null_slot: None }
+            }
             many => {
-                let converter = RowConverter::new(many.iter().map(|t| SortField::new(t.clone())).collect())?;
+                let converter =
+                    RowConverter::new(many.iter().map(|t| SortField::new(t.clone())).collect())?;
                 KeyStorage::Bytes { converter, arena: Vec::new(), garbage: 0 }
             }
         };
@@ -179,7 +204,12 @@ impl KeyTable {
     }
 
     /// The record number of each row's key; unknown keys get a new record with zero words.
-    pub fn find_or_insert(&mut self, columns: &[ArrayRef], rows: usize, slots: &mut Vec<u32>) -> Result<()> {
+    pub fn find_or_insert(
+        &mut self,
+        columns: &[ArrayRef],
+        rows: usize,
+        slots: &mut Vec<u32>,
+    ) -> Result<()> {
         slots.clear();
         if rows == 0 {
             return Ok(());
@@ -198,7 +228,12 @@ impl KeyTable {
         result
     }
 
-    fn find_integers(&mut self, column: &ArrayRef, slots: &mut Vec<u32>, s: &mut LookupBuffers) -> Result<()> {
+    fn find_integers(
+        &mut self,
+        column: &ArrayRef,
+        slots: &mut Vec<u32>,
+        s: &mut LookupBuffers,
+    ) -> Result<()> {
         widen(column, &mut s.keys)?;
         s.hashes.clear();
         s.hashes.extend(s.keys.iter().map(|k| hash32(*k)));
@@ -214,14 +249,18 @@ impl KeyTable {
             // The entry and the key were read in the passes before; only a miss or a collision goes on probing.
             match HashIndex::number(s.entries[i], hash) {
                 Some(slot) if s.found[i] == key => slots.push(slot),
-                Some(_) | None => slots.push(self.probe(hash, |word, _| word == key, |_| Ok(key))?),
+                Some(_) | None => {
+                    slots.push(self.probe(hash, |word, _| word == key, |_| Ok(key))?)
+                }
             }
         }
         Ok(())
     }
 
     fn null_slot(&mut self) -> Result<u32> {
-        let KeyStorage::Integer { null_slot, .. } = &self.kind else { return Err(Error::internal("only integer keys have a NULL record")) };
+        let KeyStorage::Integer { null_slot, .. } = &self.kind else {
+            return Err(Error::internal("only integer keys have a NULL record"));
+        };
         match null_slot {
             Some(slot) => Ok(*slot),
             None => {
@@ -235,9 +274,16 @@ impl KeyTable {
         }
     }
 
-    fn find_bytes(&mut self, columns: &[ArrayRef], slots: &mut Vec<u32>, s: &mut LookupBuffers) -> Result<()> {
+    fn find_bytes(
+        &mut self,
+        columns: &[ArrayRef],
+        slots: &mut Vec<u32>,
+        s: &mut LookupBuffers,
+    ) -> Result<()> {
         let columns: Vec<ArrayRef> = columns.iter().map(canonical).collect();
-        let KeyStorage::Bytes { converter, .. } = &self.kind else { return Err(Error::internal("not a table of byte keys")) };
+        let KeyStorage::Bytes { converter, .. } = &self.kind else {
+            return Err(Error::internal("not a table of byte keys"));
+        };
         let keys = converter.convert_columns(&columns)?;
         s.hashes.clear();
         s.hashes.extend(keys.iter().map(|k| (hash::bytes(0, k.as_ref()) >> 32) as u32));
@@ -250,7 +296,10 @@ impl KeyTable {
                 |word, arena| key_bytes(arena, word) == key,
                 |arena| {
                     if key.len() >= 1 << LENGTH_BITS {
-                        return Err(Error::user(eddyline_types::SqlState::LIMIT_EXCEEDED, "a key is larger than 16 MiB"));
+                        return Err(Error::user(
+                            eddyline_types::SqlState::LIMIT_EXCEEDED,
+                            "a key is larger than 16 MiB",
+                        ));
                     }
                     let at = arena.len() as u64;
                     arena.extend_from_slice(key);
@@ -277,18 +326,26 @@ impl KeyTable {
     /// Reads the first byte of the keys that `touch` found.
     fn touch_bytes(&self, s: &LookupBuffers) {
         let KeyStorage::Bytes { arena, .. } = &self.kind else { return };
-        let sum = s.found.iter().fold(0u8, |sum, word| sum ^ arena.get((word >> LENGTH_BITS) as usize).copied().unwrap_or(0));
+        let sum = s.found.iter().fold(0u8, |sum, word| {
+            sum ^ arena.get((word >> LENGTH_BITS) as usize).copied().unwrap_or(0)
+        });
         std::hint::black_box(sum);
     }
 
     /// Prefetches records with overlapping loads.
     pub fn touch_records(&self, slots: &[u32]) {
-        let sum = slots.iter().fold(0u64, |sum, slot| sum ^ self.words[*slot as usize * self.stride]);
+        let sum =
+            slots.iter().fold(0u64, |sum, slot| sum ^ self.words[*slot as usize * self.stride]);
         std::hint::black_box(sum);
     }
 
     /// Finds a record from its home position on, or makes one.
-    fn probe(&mut self, hash: u32, same: impl Fn(u64, &[u8]) -> bool, make: impl FnOnce(&mut Vec<u8>) -> Result<u64>) -> Result<u32> {
+    fn probe(
+        &mut self,
+        hash: u32,
+        same: impl Fn(u64, &[u8]) -> bool,
+        make: impl FnOnce(&mut Vec<u8>) -> Result<u64>,
+    ) -> Result<u32> {
         let arena: &[u8] = match &self.kind {
             KeyStorage::Bytes { arena, .. } => arena,
             KeyStorage::Unit | KeyStorage::Integer { .. } => &[],
@@ -338,10 +395,14 @@ impl KeyTable {
                 return;
             }
             KeyStorage::Integer { .. } => {}
-            KeyStorage::Bytes { garbage, .. } => *garbage += (word & ((1 << LENGTH_BITS) - 1)) as usize,
+            KeyStorage::Bytes { garbage, .. } => {
+                *garbage += (word & ((1 << LENGTH_BITS) - 1)) as usize
+            }
         }
         let hash = match &self.kind {
-            KeyStorage::Bytes { arena, .. } => (hash::bytes(0, key_bytes(arena, word)) >> 32) as u32,
+            KeyStorage::Bytes { arena, .. } => {
+                (hash::bytes(0, key_bytes(arena, word)) >> 32) as u32
+            }
             KeyStorage::Unit | KeyStorage::Integer { .. } => hash32(word),
         };
         self.index.remove(hash, slot);
@@ -384,7 +445,9 @@ impl KeyTable {
         for slot in 0..kept {
             let word = &mut self.words[slot * stride];
             let hash = match &self.kind {
-                KeyStorage::Integer { null_slot, .. } if *null_slot == Some(slot as u32) => continue,
+                KeyStorage::Integer { null_slot, .. } if *null_slot == Some(slot as u32) => {
+                    continue;
+                }
                 KeyStorage::Bytes { arena, .. } => {
                     let key = key_bytes(arena, *word);
                     *word = (bytes.len() as u64) << LENGTH_BITS | key.len() as u64;
@@ -454,12 +517,16 @@ impl KeyTable {
             KeyStorage::Unit => Ok(Vec::new()),
             KeyStorage::Integer { data_type, null_slot } => {
                 let values = slots.iter().map(|s| self.words[*s as usize * self.stride]).collect();
-                let nulls = null_slot.map(|null| NullBuffer::new(BooleanBuffer::collect_bool(slots.len(), |i| slots[i] != null)));
+                let nulls = null_slot.map(|null| {
+                    NullBuffer::new(BooleanBuffer::collect_bool(slots.len(), |i| slots[i] != null))
+                });
                 Ok(vec![narrow(data_type, values, nulls.filter(|n| n.null_count() > 0))?])
             }
             KeyStorage::Bytes { converter, arena, .. } => {
                 let parser = converter.parser();
-                let rows = slots.iter().map(|s| parser.parse(key_bytes(arena, self.words[*s as usize * self.stride])));
+                let rows = slots
+                    .iter()
+                    .map(|s| parser.parse(key_bytes(arena, self.words[*s as usize * self.stride])));
                 Ok(converter.convert_rows(rows)?)
             }
         }
@@ -467,7 +534,10 @@ impl KeyTable {
 
     /// Which rows have a NULL in a key column.
     pub fn null_rows(columns: &[ArrayRef]) -> Option<NullBuffer> {
-        columns.iter().fold(None, |all, c| NullBuffer::union(all.as_ref(), c.nulls())).filter(|n| n.null_count() > 0)
+        columns
+            .iter()
+            .fold(None, |all, c| NullBuffer::union(all.as_ref(), c.nulls()))
+            .filter(|n| n.null_count() > 0)
     }
 
     /// Bytes of memory held.
@@ -498,25 +568,33 @@ mod tests {
         for (types, make) in [
             (
                 vec![DataType::Int64],
-                (|keys: &[Option<i64>]| vec![Arc::new(Int64Array::from(keys.to_vec())) as ArrayRef]) as fn(&[Option<i64>]) -> Vec<ArrayRef>,
+                (|keys: &[Option<i64>]| vec![Arc::new(Int64Array::from(keys.to_vec())) as ArrayRef])
+                    as fn(&[Option<i64>]) -> Vec<ArrayRef>,
             ),
             (vec![DataType::Utf8, DataType::Int64], |keys: &[Option<i64>]| {
-                let text: StringArray = keys.iter().map(|k| k.map(|k| format!("key {k}"))).collect();
-                vec![Arc::new(text) as ArrayRef, Arc::new(Int64Array::from(keys.to_vec())) as ArrayRef]
+                let text: StringArray =
+                    keys.iter().map(|k| k.map(|k| format!("key {k}"))).collect();
+                vec![
+                    Arc::new(text) as ArrayRef,
+                    Arc::new(Int64Array::from(keys.to_vec())) as ArrayRef,
+                ]
             }),
         ] {
             let mut random = eddyline_env::random::seeded(7);
             let mut table = KeyTable::new(&types, 2).unwrap();
             let mut model: BTreeMap<Option<i64>, u32> = BTreeMap::new();
             for _ in 0..300 {
-                let keys: Vec<Option<i64>> = (0..50).map(|_| Some(random.random_range(0..400)).filter(|k| *k != 13)).collect();
+                let keys: Vec<Option<i64>> = (0..50)
+                    .map(|_| Some(random.random_range(0..400)).filter(|k| *k != 13))
+                    .collect();
                 let mut slots = Vec::new();
                 table.find_or_insert(&make(&keys), keys.len(), &mut slots).unwrap();
                 for (key, slot) in keys.iter().zip(&slots) {
                     assert_eq!(model.entry(*key).or_insert(*slot), slot, "key {key:?}");
                     table.record_mut(*slot)[1] = 1;
                 }
-                let gone: Vec<Option<i64>> = model.keys().copied().filter(|_| random.random_range(0..4) == 0).collect();
+                let gone: Vec<Option<i64>> =
+                    model.keys().copied().filter(|_| random.random_range(0..4) == 0).collect();
                 for key in gone {
                     let slot = model.remove(&key).unwrap();
                     table.record_mut(slot)[1] = 0;
@@ -531,10 +609,13 @@ mod tests {
                     });
                     let left = (0..table.slots() as u32).collect::<Vec<_>>();
                     let columns = table.key_columns(&left).unwrap();
-                    let last = columns.last().unwrap().as_primitive::<arrow::datatypes::Int64Type>();
+                    let last =
+                        columns.last().unwrap().as_primitive::<arrow::datatypes::Int64Type>();
                     let old = std::mem::take(&mut model);
                     model.extend(last.iter().zip(&left).map(|(key, slot)| (key, *slot)));
-                    assert!(model.len() == old.len() / 2 && model.keys().all(|k| old.contains_key(k)));
+                    assert!(
+                        model.len() == old.len() / 2 && model.keys().all(|k| old.contains_key(k))
+                    );
                 }
                 assert_eq!(table.len(), model.len());
                 let (keys, slots): (Vec<_>, Vec<_>) = model.iter().map(|(k, s)| (*k, *s)).unzip();

@@ -53,7 +53,8 @@ impl ResidentKeys {
     /// Keeps about `room` of `slots` (ascending), the most recently used, and renumbers them 0, 1, ...
     pub fn keep(&mut self, slots: impl Iterator<Item = u32> + Clone, room: usize) -> Vec<u32> {
         let old = self.times.take();
-        let time = |slot: u32| old.as_ref().map_or(1, |t| t.get(slot as usize).copied().unwrap_or(1));
+        let time =
+            |slot: u32| old.as_ref().map_or(1, |t| t.get(slot as usize).copied().unwrap_or(1));
         let mut recent = EvictionOrder::new(slots.clone().map(|slot| time(slot).into()), room);
         let kept: Vec<u32> = slots.filter(|slot| recent.keeps(time(*slot).into())).collect();
         self.times = Some(kept.iter().map(|slot| time(*slot)).collect());

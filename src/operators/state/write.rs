@@ -1,6 +1,8 @@
 //! Encodes and sorts rows by key for writes to state tables.
 
-use arrow::array::{ArrayRef, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{
+    ArrayRef, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array,
+};
 use arrow::compute;
 use eddyline_protocol::TableDesc;
 use eddyline_protocol::TableWrite;
@@ -30,7 +32,8 @@ impl StateTable {
 
     /// Table keys of rows that have the table's columns in their first positions.
     pub fn keys(&self, columns: &[ArrayRef], rows: usize) -> Result<BinaryArray> {
-        let key_columns: Vec<ArrayRef> = self.key_columns.iter().map(|c| columns[*c].clone()).collect();
+        let key_columns: Vec<ArrayRef> =
+            self.key_columns.iter().map(|c| columns[*c].clone()).collect();
         self.codec.encode(&key_columns, rows)
     }
 
@@ -51,11 +54,9 @@ impl StateTable {
         let order = UInt32Array::from(self.distinct_keys(key_order(&keys), deleted)?);
         let keys = take_keys(&keys, &order)?;
         let batch = compute::take_record_batch(&self.batch(columns, rows)?, &order)?;
-        let tombstones = order
-            .values()
-            .iter()
-            .any(|i| deleted[*i as usize])
-            .then(|| BooleanArray::from_iter(order.values().iter().map(|i| Some(deleted[*i as usize]))));
+        let tombstones = order.values().iter().any(|i| deleted[*i as usize]).then(|| {
+            BooleanArray::from_iter(order.values().iter().map(|i| Some(deleted[*i as usize])))
+        });
         Ok(Some(TableWrite { table: self.desc.id, keys, rows: batch, tombstones }))
     }
 
@@ -67,16 +68,30 @@ impl StateTable {
         deleted: &[bool],
         gather: &dyn Fn(usize, &[u32]) -> Result<ArrayRef>,
     ) -> Result<Vec<(TableWrite, Vec<u32>)>> {
-        let key_columns: Vec<ArrayRef> = self.key_columns.iter().map(|c| gather(*c, rows)).collect::<Result<_>>()?;
+        let key_columns: Vec<ArrayRef> =
+            self.key_columns.iter().map(|c| gather(*c, rows)).collect::<Result<_>>()?;
         let keys = self.codec.encode(&key_columns, rows.len())?;
         let order = self.distinct_keys(key_order(&keys), deleted)?;
         let write = |piece: &[u32]| {
             let picked: Vec<u32> = piece.iter().map(|i| rows[*i as usize]).collect();
-            let columns = (0..self.desc.schema.fields().len()).map(|c| gather(c, &picked)).collect::<Result<_>>()?;
+            let columns = (0..self.desc.schema.fields().len())
+                .map(|c| gather(c, &picked))
+                .collect::<Result<_>>()?;
             let gone = |i: &u32| deleted[*i as usize];
-            let tombstones = piece.iter().any(gone).then(|| piece.iter().map(|i| Some(gone(i))).collect::<BooleanArray>());
+            let tombstones = piece
+                .iter()
+                .any(gone)
+                .then(|| piece.iter().map(|i| Some(gone(i))).collect::<BooleanArray>());
             let keys = take_keys(&keys, &UInt32Array::from(piece.to_vec()))?;
-            Ok((TableWrite { table: self.desc.id, keys, rows: self.batch(columns, piece.len())?, tombstones }, picked))
+            Ok((
+                TableWrite {
+                    table: self.desc.id,
+                    keys,
+                    rows: self.batch(columns, piece.len())?,
+                    tombstones,
+                },
+                picked,
+            ))
         };
         order.chunks(WRITE_BATCH_ROWS).map(write).collect()
     }
@@ -89,11 +104,18 @@ impl StateTable {
         let mut kept: Vec<u32> = Vec::with_capacity(order.rows.len());
         for (i, row) in order.rows.iter().enumerate() {
             match kept.last_mut() {
-                Some(last) if order.repeats(i) => match (deleted[*last as usize], deleted[*row as usize]) {
-                    (_, true) => {}
-                    (true, false) => *last = *row,
-                    (false, false) => return Err(Error::internal(format!("table {} would get two rows with one key", self.desc.name))),
-                },
+                Some(last) if order.repeats(i) => {
+                    match (deleted[*last as usize], deleted[*row as usize]) {
+                        (_, true) => {}
+                        (true, false) => *last = *row,
+                        (false, false) => {
+                            return Err(Error::internal(format!(
+                                "table {} would get two rows with one key",
+                                self.desc.name
+                            )));
+                        }
+                    }
+                }
                 Some(_) | None => kept.push(*row),
             }
         }

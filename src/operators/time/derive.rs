@@ -49,7 +49,11 @@ pub(super) fn apply(steps: &[CompiledStep], mut time: i64) -> Result<i64> {
             CompiledStep::Shift(by) => time.saturating_add(*by).min(ENDED - 1),
             CompiledStep::Map(expr) => {
                 let result = expr.evaluate(times(&Int64Array::from(vec![time]), expr.input())?)?;
-                integers(&result)?.iter().flatten().next().map_or(UNKNOWN, |time| time.min(ENDED - 1))
+                integers(&result)?
+                    .iter()
+                    .flatten()
+                    .next()
+                    .map_or(UNKNOWN, |time| time.min(ENDED - 1))
             }
         };
     }
@@ -63,15 +67,22 @@ impl CompiledBound {
             TimeStep::Shift(by) => Ok(CompiledStep::Shift(*by)),
             TimeStep::Map(input, expr) => UnaryExpr::new(expr, input).map(CompiledStep::Map),
         };
-        let terms =
-            bound.0.iter().map(|term| Ok(CompiledTerm { plan: term.clone(), steps: term.steps.iter().map(step).collect::<Result<_>>()? }));
+        let terms = bound.0.iter().map(|term| {
+            Ok(CompiledTerm {
+                plan: term.clone(),
+                steps: term.steps.iter().map(step).collect::<Result<_>>()?,
+            })
+        });
         Ok(CompiledBound { terms: terms.collect::<Result<_>>()? })
     }
 
     /// The column's lower bound under a barrier's watermarks.
     pub fn low(&self, watermarks: &[Watermark]) -> Result<i64> {
         self.terms.iter().try_fold(ENDED, |low, term| {
-            Ok(low.min(apply(&term.steps, term.input(watermarks).map_or(UNKNOWN, |watermark| watermark.low))?))
+            Ok(low.min(apply(
+                &term.steps,
+                term.input(watermarks).map_or(UNKNOWN, |watermark| watermark.low),
+            )?))
         })
     }
 
@@ -84,16 +95,27 @@ impl CompiledBound {
 
     /// Includes how far a downstream job may close windows while inputs are idle.
     fn watermark(&self, origin: u32, watermarks: &[Watermark]) -> Result<Watermark> {
-        let mut merged = Watermark { origin, low: self.low(watermarks)?, active: None, high: UNKNOWN, lateness: 0 };
+        let mut merged = Watermark {
+            origin,
+            low: self.low(watermarks)?,
+            active: None,
+            high: UNKNOWN,
+            lateness: 0,
+        };
         let Some(leader) = LeadingInput::of(self, watermarks, |_| true)? else { return Ok(merged) };
         merged.high = leader.reached;
-        for (term, input) in self.terms.iter().filter_map(|term| Some((term, term.input(watermarks)?))) {
+        for (term, input) in
+            self.terms.iter().filter_map(|term| Some((term, term.input(watermarks)?)))
+        {
             merged.lateness = merged.lateness.max(term.lateness(input)?);
             if self.terms.len() > 1 && input.active.is_none() && input.low != ENDED {
-                merged.high = merged.high.min(apply(&term.steps, input.high.max(leader.limit_for(term, input)?))?);
+                merged.high = merged
+                    .high
+                    .min(apply(&term.steps, input.high.max(leader.limit_for(term, input)?))?);
             }
         }
-        merged.active = leader.watermark.active.as_ref().map(|(_, holder)| (merged.high, holder.clone()));
+        merged.active =
+            leader.watermark.active.as_ref().map(|(_, holder)| (merged.high, holder.clone()));
         Ok(merged)
     }
 }
@@ -108,7 +130,10 @@ pub struct DeriveWatermarks {
 impl DeriveWatermarks {
     /// An operator that gives these watermarks and no others.
     pub fn new(all: &[DerivedWatermark]) -> Result<Self> {
-        let derived = all.iter().map(|one| Ok((one.clone(), CompiledBound::new(&one.bound)?))).collect::<Result<_>>()?;
+        let derived = all
+            .iter()
+            .map(|one| Ok((one.clone(), CompiledBound::new(&one.bound)?)))
+            .collect::<Result<_>>()?;
         Ok(DeriveWatermarks { derived, latest: Vec::new(), pending: None })
     }
 }
@@ -128,7 +153,11 @@ impl Operator for DeriveWatermarks {
     }
 
     fn barrier(&mut self, _barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
-        self.latest = self.derived.iter().map(|(one, bound)| bound.watermark(one.origin, &cx.watermarks)).collect::<Result<_>>()?;
+        self.latest = self
+            .derived
+            .iter()
+            .map(|(one, bound)| bound.watermark(one.origin, &cx.watermarks))
+            .collect::<Result<_>>()?;
         cx.watermarks.clone_from(&self.latest);
         Ok(())
     }
@@ -136,7 +165,12 @@ impl Operator for DeriveWatermarks {
     fn watermarks(&self) -> Vec<WatermarkStatus> {
         let status = |((derived, _), latest): (&(DerivedWatermark, _), &Watermark)| {
             let holder = latest.active.as_ref().map(|(_, holder)| holder.clone());
-            Some(WatermarkStatus { label: derived.label.clone()?, time: latest.low, holder, late_rows: 0 })
+            Some(WatermarkStatus {
+                label: derived.label.clone()?,
+                time: latest.low,
+                holder,
+                late_rows: 0,
+            })
         };
         self.derived.iter().zip(&self.latest).filter_map(status).collect()
     }

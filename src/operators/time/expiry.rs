@@ -37,19 +37,34 @@ impl ExpiryRule<'_> {
     }
 
     /// Which rows have expired. They are in the table's order within each partition; unless `is_complete`, the last partition may go on.
-    pub fn select(&self, rows: usize, is_complete: bool, column: &dyn Fn(usize) -> Result<ArrayRef>) -> Result<Vec<bool>> {
+    pub fn select(
+        &self,
+        rows: usize,
+        is_complete: bool,
+        column: &dyn Fn(usize) -> Result<ArrayRef>,
+    ) -> Result<Vec<bool>> {
         let times = integers(&column(self.expiry.column)?)?;
-        let mut expired: Vec<bool> = times.iter().map(|time| time.is_some_and(|time| time < self.bound)).collect();
-        let Some((partition, spared)) = self.expiry.spared.as_ref().filter(|_| expired.contains(&true)) else { return Ok(expired) };
-        for part in partitions(&partition.iter().map(|at| column(*at)).collect::<Result<Vec<_>>>()?, rows)? {
+        let mut expired: Vec<bool> =
+            times.iter().map(|time| time.is_some_and(|time| time < self.bound)).collect();
+        let Some((partition, spared)) =
+            self.expiry.spared.as_ref().filter(|_| expired.contains(&true))
+        else {
+            return Ok(expired);
+        };
+        for part in
+            partitions(&partition.iter().map(|at| column(*at)).collect::<Result<Vec<_>>>()?, rows)?
+        {
             let Some(last) = part.clone().rev().find(|row| expired[*row]) else { continue };
             let first_kept = match *spared {
                 RetainedRows::Last(count) => (last + 1).saturating_sub(count).max(part.start),
                 RetainedRows::OpenSession(gap) => {
                     let closes = |row: &usize| {
                         let (end, next) = (times.value(*row).saturating_add(gap), row + 1);
-                        let is_last =
-                            if next < part.end { times.is_null(next) || times.value(next) >= end } else { is_complete || next < rows };
+                        let is_last = if next < part.end {
+                            times.is_null(next) || times.value(next) >= end
+                        } else {
+                            is_complete || next < rows
+                        };
                         is_last && end <= self.bound
                     };
                     (part.start..=last).rev().find(closes).map_or(part.start, |row| row + 1)
@@ -63,7 +78,10 @@ impl ExpiryRule<'_> {
 
 /// The runs of rows that have equal keys.
 fn partitions(columns: &[ArrayRef], rows: usize) -> Result<Vec<Range<usize>>> {
-    let fields = columns.iter().map(|column| KeyField::ascending(DataType::clone(column.data_type()))).collect();
+    let fields = columns
+        .iter()
+        .map(|column| KeyField::ascending(DataType::clone(column.data_type())))
+        .collect();
     let keys = KeyCodec::new(fields)?.encode(columns, rows)?;
     let ends = (1..=rows).filter(|row| *row == rows || keys.value(*row) != keys.value(row - 1));
     Ok(ends.scan(0, |start, end| Some(std::mem::replace(start, end)..end)).collect())
@@ -99,28 +117,49 @@ impl SweptTable {
         match self.expiry.bound {
             ExpiryBound::Watermark(_) => (self.bound > self.swept).then_some(pause),
             ExpiryBound::Age(_) if self.oldest == ENDED => None,
-            ExpiryBound::Age(seconds) => {
-                Some(self.not_before.0.max((self.oldest.max(0) as u64).saturating_add(seconds * 1_000_000) + 1000))
-            }
+            ExpiryBound::Age(seconds) => Some(
+                self.not_before
+                    .0
+                    .max((self.oldest.max(0) as u64).saturating_add(seconds * 1_000_000) + 1000),
+            ),
         }
     }
 
     /// Deletes the expired rows of a page.
-    fn take_page(&mut self, page: &StateRows, now: u64, rows_in: u64, cx: &mut OpContext) -> Result<()> {
-        let (Some(sweep), Some(keys)) = (&mut self.sweep, &page.keys) else { return Err(Error::internal("a page came without a sweep")) };
+    fn take_page(
+        &mut self,
+        page: &StateRows,
+        now: u64,
+        rows_in: u64,
+        cx: &mut OpContext,
+    ) -> Result<()> {
+        let (Some(sweep), Some(keys)) = (&mut self.sweep, &page.keys) else {
+            return Err(Error::internal("a page came without a sweep"));
+        };
         let rule = ExpiryRule { expiry: &self.expiry, bound: self.swept };
-        let expired = BooleanArray::from(rule.select(keys.len(), page.last, &|column| Ok(page.rows.column(column).clone()))?);
+        let expired = BooleanArray::from(
+            rule.select(keys.len(), page.last, &|column| Ok(page.rows.column(column).clone()))?,
+        );
         let gone = expired.true_count();
         sweep.kept += (keys.len() - gone) as u64;
         sweep.position = keys.iter().next_back().flatten().map(<[u8]>::to_vec);
         if self.watermark.is_none() {
             let times = integers(page.rows.column(self.expiry.column))?;
-            self.oldest = times.iter().flatten().filter(|time| *time >= self.swept).fold(self.oldest, i64::min);
+            self.oldest = times
+                .iter()
+                .flatten()
+                .filter(|time| *time >= self.swept)
+                .fold(self.oldest, i64::min);
         }
         if gone > 0 {
             let keys = compute::filter(keys, &expired)?.as_binary().clone();
             let rows = compute::filter_record_batch(&page.rows, &expired)?;
-            cx.writes.push(TableWrite { table: self.desc.id, keys, rows, tombstones: Some(vec![true; gone].into()) });
+            cx.writes.push(TableWrite {
+                table: self.desc.id,
+                keys,
+                rows,
+                tombstones: Some(vec![true; gone].into()),
+            });
             cx.is_changed = true;
         }
         if page.last {
@@ -154,10 +193,27 @@ pub struct ExpiringOperator {
 
 impl ExpiringOperator {
     /// Cleans these tables of an operator, reading `page_rows` at a time.
-    pub fn new(inner: Box<dyn Operator>, expiries: Vec<(StateExpiry, TableDesc)>, page_rows: usize) -> Result<Self> {
+    pub fn new(
+        inner: Box<dyn Operator>,
+        expiries: Vec<(StateExpiry, TableDesc)>,
+        page_rows: usize,
+    ) -> Result<Self> {
         let table = |(expiry, desc): (StateExpiry, TableDesc)| {
-            let watermark = if let ExpiryBound::Watermark(bound) = &expiry.bound { Some(CompiledBound::new(bound)?) } else { None };
-            Ok(SweptTable { expiry, desc, watermark, bound: UNKNOWN, swept: UNKNOWN, sweep: None, oldest: UNKNOWN, not_before: (0, 0) })
+            let watermark = if let ExpiryBound::Watermark(bound) = &expiry.bound {
+                Some(CompiledBound::new(bound)?)
+            } else {
+                None
+            };
+            Ok(SweptTable {
+                expiry,
+                desc,
+                watermark,
+                bound: UNKNOWN,
+                swept: UNKNOWN,
+                sweep: None,
+                oldest: UNKNOWN,
+                not_before: (0, 0),
+            })
         };
         let tables = expiries.into_iter().map(table).collect::<Result<_>>()?;
         Ok(ExpiringOperator {
@@ -193,14 +249,22 @@ impl ExpiringOperator {
     }
 
     fn next_page(&mut self) -> Option<StateRequest> {
-        let at =
-            self.tables.iter().position(|table| table.sweep.as_ref().is_some_and(|sweep| !sweep.is_new)).filter(|_| self.budget > 0)?;
+        let at = self
+            .tables
+            .iter()
+            .position(|table| table.sweep.as_ref().is_some_and(|sweep| !sweep.is_new))
+            .filter(|_| self.budget > 0)?;
         let table = &self.tables[at];
         // A page must be longer than the number of rows retained per partition.
-        let spared = if let Some((_, RetainedRows::Last(rows))) = table.expiry.spared { rows } else { 0 };
+        let spared =
+            if let Some((_, RetainedRows::Last(rows))) = table.expiry.spared { rows } else { 0 };
         let limit = self.page_rows.saturating_add(spared.saturating_mul(4));
         (self.requested, self.budget) = (Some(at), self.budget.saturating_sub(limit));
-        Some(StateRequest::Read { table: table.desc.id, position: table.sweep.as_ref()?.position.clone(), limit })
+        Some(StateRequest::Read {
+            table: table.desc.id,
+            position: table.sweep.as_ref()?.position.clone(),
+            limit,
+        })
     }
 }
 
@@ -209,7 +273,9 @@ impl Operator for ExpiringOperator {
         self.rows_in += chunk.num_rows() as u64;
         self.budget += 4 * self.tables.len() * chunk.num_rows();
         for table in self.tables.iter_mut().filter(|table| table.watermark.is_none()) {
-            table.oldest = table.oldest.min(compute::min(&integers(chunk.column(table.expiry.column))?).unwrap_or(ENDED));
+            table.oldest = table
+                .oldest
+                .min(compute::min(&integers(chunk.column(table.expiry.column))?).unwrap_or(ENDED));
         }
         self.inner.push(port, chunk, cx)
     }
@@ -224,7 +290,10 @@ impl Operator for ExpiringOperator {
         if let Some(request) = self.next_page() {
             return Ok(OperatorStep::Need(vec![request]));
         }
-        self.tables.iter_mut().flat_map(|table| &mut table.sweep).for_each(|sweep| sweep.is_new = false);
+        self.tables
+            .iter_mut()
+            .flat_map(|table| &mut table.sweep)
+            .for_each(|sweep| sweep.is_new = false);
         (self.is_closing, self.budget) = (false, 0);
         Ok(OperatorStep::Done)
     }
@@ -237,7 +306,8 @@ impl Operator for ExpiringOperator {
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
-        (self.now, self.is_closing) = (barrier_micros(barrier), barrier.kind != BarrierKind::Initial);
+        (self.now, self.is_closing) =
+            (barrier_micros(barrier), barrier.kind != BarrierKind::Initial);
         for table in &mut self.tables {
             if let ExpiryBound::Age(seconds) = table.expiry.bound {
                 table.bound = (self.now as i64).saturating_sub_unsigned(seconds * 1_000_000);
@@ -245,7 +315,9 @@ impl Operator for ExpiringOperator {
         }
         self.expire_due(barrier.writes_state(), cx)?;
         for table in &mut self.tables {
-            table.bound = table.bound.max(table.watermark.as_ref().map_or(Ok(UNKNOWN), |bound| bound.low(&cx.watermarks))?);
+            table.bound = table.bound.max(
+                table.watermark.as_ref().map_or(Ok(UNKNOWN), |bound| bound.low(&cx.watermarks))?,
+            );
         }
         self.budget += PAGES_PER_EPOCH * self.page_rows;
         self.inner.barrier(barrier, cx)
@@ -260,7 +332,12 @@ impl Operator for ExpiringOperator {
     }
 
     fn next_timer(&self) -> Option<u64> {
-        self.tables.iter().filter_map(|table| if table.sweep.is_some() { Some(0) } else { table.due_at(self.rows_in) }).min()
+        self.tables
+            .iter()
+            .filter_map(
+                |table| if table.sweep.is_some() { Some(0) } else { table.due_at(self.rows_in) },
+            )
+            .min()
     }
 
     fn state_rows(&self) -> usize {

@@ -89,18 +89,33 @@ impl DynamicFilter {
         tables: &dyn Fn(TableId) -> Result<TableDesc>,
     ) -> Result<Self> {
         let bound = match &node.bound {
-            FilterBound::Clock(expr) => MovingBound::Clock(UnaryExpr::new(expr, &pg_types::timestamptz())?),
-            FilterBound::Watermark(bound) => {
-                MovingBound::Watermark(CompiledBound::new(bound)?, schema.field(node.column).data_type().clone())
+            FilterBound::Clock(expr) => {
+                MovingBound::Clock(UnaryExpr::new(expr, &pg_types::timestamptz())?)
             }
-            FilterBound::Input { state, .. } => MovingBound::Input(BTreeMap::new(), StateTable::new(tables(*state)?)?),
+            FilterBound::Watermark(bound) => MovingBound::Watermark(
+                CompiledBound::new(bound)?,
+                schema.field(node.column).data_type().clone(),
+            ),
+            FilterBound::Input { state, .. } => {
+                MovingBound::Input(BTreeMap::new(), StateTable::new(tables(*state)?)?)
+            }
         };
         let (table, page_rows) = (tables(node.state)?, page_rows.max(1));
         let mut filter = DynamicFilter {
             job: table.job.into(),
             writes: vnodes.start == 0,
-            rows: RangeRows::new(node, &row_errors::nullable(schema), table, vnodes, PAGES_PER_READ * page_rows)?,
-            bypass: node.bypass.as_ref().map(|expr| CompiledExpr::compile(&expr.bytes, schema)).transpose()?,
+            rows: RangeRows::new(
+                node,
+                &row_errors::nullable(schema),
+                table,
+                vnodes,
+                PAGES_PER_READ * page_rows,
+            )?,
+            bypass: node
+                .bypass
+                .as_ref()
+                .map(|expr| CompiledExpr::compile(&expr.bytes, schema))
+                .transpose()?,
             node: node.clone(),
             bound,
             cut: Vec::new(),
@@ -135,14 +150,32 @@ impl DynamicFilter {
     }
 
     /// `None`: the expression fails or is NULL, so no row passes.
-    fn clock_cut(&self, expr: &UnaryExpr, micros: u64, errors: &mut Vec<RowError>) -> Result<Option<Vec<u8>>> {
-        let value = expr.evaluate_with_errors(times(&Int64Array::from(vec![micros as i64]), expr.input())?, errors)?;
+    fn clock_cut(
+        &self,
+        expr: &UnaryExpr,
+        micros: u64,
+        errors: &mut Vec<RowError>,
+    ) -> Result<Option<Vec<u8>>> {
+        let value = expr.evaluate_with_errors(
+            times(&Int64Array::from(vec![micros as i64]), expr.input())?,
+            errors,
+        )?;
         value.is_valid(0).then(|| self.cut_of(&value)).transpose()
     }
 
     fn record_clock_error(&self, RowError { sqlstate, message, .. }: RowError, cx: &mut OpContext) {
-        let expression = if let FilterBound::Clock(expr) = &self.node.bound { Some(expr.text.clone()) } else { None };
-        cx.errors.push(ErrorRecord { kind: "evaluate".into(), expression, sqlstate, message, ..ErrorRecord::default() });
+        let expression = if let FilterBound::Clock(expr) = &self.node.bound {
+            Some(expr.text.clone())
+        } else {
+            None
+        };
+        cx.errors.push(ErrorRecord {
+            kind: "evaluate".into(),
+            expression,
+            sqlstate,
+            message,
+            ..ErrorRecord::default()
+        });
         cx.is_changed = true;
     }
 
@@ -154,7 +187,10 @@ impl DynamicFilter {
                 let cut = self.clock_cut(expr, now, &mut errors)?;
                 let was_null = std::mem::replace(&mut self.is_clock_null, cut.is_none());
                 let Some(cut) = cut else {
-                    errors.into_iter().filter(|_| self.writes && !was_null).for_each(|error| self.record_clock_error(error, cx));
+                    errors
+                        .into_iter()
+                        .filter(|_| self.writes && !was_null)
+                        .for_each(|error| self.record_clock_error(error, cx));
                     return Ok(if self.node.passes_above { TOP.to_vec() } else { Vec::new() });
                 };
                 if was_null {
@@ -171,7 +207,9 @@ impl DynamicFilter {
                 let value = values.keys().next().map(Vec::as_slice);
                 let target = self.cut_at(value);
                 if self.writes && target != self.cut {
-                    cx.writes.extend(table.write(vec![Arc::new(BinaryArray::from(vec![value]))], &[false])?);
+                    cx.writes.extend(
+                        table.write(vec![Arc::new(BinaryArray::from(vec![value]))], &[false])?,
+                    );
                 }
                 return Ok(target);
             }
@@ -185,8 +223,13 @@ impl DynamicFilter {
     }
 
     /// Fires the next timers. Rows that the epoch changes are left to [`DynamicFilter::finish`].
-    fn fire(&mut self, closing: &mut PendingBarrier, cx: &mut OpContext) -> Result<Option<OperatorStep>> {
-        let (mut rows, mut reached) = (Vec::new(), closing.target.as_slice().min(&self.rows.range.end).to_vec());
+    fn fire(
+        &mut self,
+        closing: &mut PendingBarrier,
+        cx: &mut OpContext,
+    ) -> Result<Option<OperatorStep>> {
+        let (mut rows, mut reached) =
+            (Vec::new(), closing.target.as_slice().min(&self.rows.range.end).to_vec());
         let mut last: &[u8] = &[];
         for (key, row) in self.rows.between(&closing.cursor, &closing.target) {
             if rows.len() == OUTPUT_ROWS.min(self.page_rows) {
@@ -203,7 +246,8 @@ impl DynamicFilter {
         }
         if rows.is_empty() {
             closing.cursor = reached;
-            let is_known = closing.cursor == closing.target && self.rows.between(&closing.target, TOP).next().is_some();
+            let is_known = closing.cursor == closing.target
+                && self.rows.between(&closing.target, TOP).next().is_some();
             return Ok((!is_known && self.rows.range.end != TOP).then(|| self.request_pages(false)));
         }
         let chunk = self.rows.chunk(&rows, if self.node.passes_above { -1 } else { 1 })?;
@@ -236,7 +280,9 @@ impl DynamicFilter {
         };
         let rows: Vec<u32> = crossed.iter().map(|(_, row)| *row).collect();
         *cursor = if reverse { cut_below(last) } else { [last, &[0][..]].concat() };
-        Ok(Some(OperatorStep::Emit(self.rows.chunk(&rows, if reverse == self.node.passes_above { 1 } else { -1 })?)))
+        Ok(Some(OperatorStep::Emit(
+            self.rows.chunk(&rows, if reverse == self.node.passes_above { 1 } else { -1 })?,
+        )))
     }
 
     /// The stored weights of the epoch's rows as far as they are known, and a request for the others.
@@ -256,7 +302,11 @@ impl DynamicFilter {
     }
 
     /// Filters and stores the epoch's changes.
-    fn finish(&mut self, PendingBarrier { net, target, old, now, .. }: PendingBarrier, cx: &mut OpContext) -> Result<()> {
+    fn finish(
+        &mut self,
+        PendingBarrier { net, target, old, now, .. }: PendingBarrier,
+        cx: &mut OpContext,
+    ) -> Result<()> {
         let (old, has_timers) = (old.unwrap_or_default(), self.has_timers());
         let (mut new, mut emitted) = (Vec::with_capacity(old.len()), Vec::new());
         for (at, old) in old.iter().enumerate() {
@@ -272,7 +322,10 @@ impl DynamicFilter {
         }
         for piece in emitted.chunks(OUTPUT_ROWS) {
             let (picks, weights): (Vec<u32>, Vec<i64>) = piece.iter().copied().unzip();
-            self.output.push_back(Chunk::compacted(take_record_batch(net.rows.batch(), &UInt32Array::from(picks))?, weights)?);
+            self.output.push_back(Chunk::compacted(
+                take_record_batch(net.rows.batch(), &UInt32Array::from(picks))?,
+                weights,
+            )?);
         }
         cx.writes.extend(self.rows.commit(&net, &old, &new)?);
         self.next_timer = if target == self.cut { self.first_due_time(now)? } else { Some(0) };
@@ -289,11 +342,15 @@ impl DynamicFilter {
         if self.is_clock_null {
             return Ok(None);
         }
-        let Some((first, _)) = self.rows.between(&[], TOP).next() else { return Ok((self.rows.range.end != TOP).then_some(0)) };
+        let Some((first, _)) = self.rows.between(&[], TOP).next() else {
+            return Ok((self.rows.range.end != TOP).then_some(0));
+        };
         let (mut early, mut late) = (0, HORIZON_MILLIS);
         while late - early > 1 {
             let middle = (early + late) / 2;
-            let is_due = self.clock_cut(expr, now + middle * 1000, &mut Vec::new())?.is_none_or(|cut| first < cut.as_slice());
+            let is_due = self
+                .clock_cut(expr, now + middle * 1000, &mut Vec::new())?
+                .is_none_or(|cut| first < cut.as_slice());
             (early, late) = if is_due { (early, middle) } else { (middle, late) };
         }
         Ok(Some(now + late * 1000))
@@ -303,27 +360,39 @@ impl DynamicFilter {
         match (requested, &mut self.bound, &mut self.closing) {
             (PendingRead::Pages { reverse }, ..) => self.rows.extend(answer, *reverse)?,
             (PendingRead::Bound, MovingBound::Input(values, _), _) => {
-                let value = answer.iter().find_map(|part| part.rows.column(0).as_binary::<i32>().iter().flatten().next());
+                let value = answer.iter().find_map(|part| {
+                    part.rows.column(0).as_binary::<i32>().iter().flatten().next()
+                });
                 values.extend(value.map(|value| (value.to_vec(), 1)));
                 self.cut = self.cut_at(value);
             }
             (PendingRead::Weights, _, Some(PendingBarrier { net, old: Some(old), .. })) => {
                 for part in answer {
-                    for (key, weight) in part.keys.iter().flatten().flatten().zip(split_weights(&part.rows)?.1) {
+                    for (key, weight) in
+                        part.keys.iter().flatten().flatten().zip(split_weights(&part.rows)?.1)
+                    {
                         net.find(&from_table_key(key)).into_iter().for_each(|at| old[at] = weight);
                     }
                 }
             }
-            _ => return Err(Error::internal("a dynamic filter got state that it had not asked for")),
+            _ => {
+                return Err(Error::internal("a dynamic filter got state that it had not asked for"));
+            }
         }
         Ok(())
     }
 
-    fn close(&mut self, closing: &mut PendingBarrier, cx: &mut OpContext) -> Result<Option<OperatorStep>> {
+    fn close(
+        &mut self,
+        closing: &mut PendingBarrier,
+        cx: &mut OpContext,
+    ) -> Result<Option<OperatorStep>> {
         if closing.old.is_some() {
             return Ok(None);
         }
-        if let Some(step) = if self.has_timers() { self.fire(closing, cx)? } else { self.cross(closing)? } {
+        if let Some(step) =
+            if self.has_timers() { self.fire(closing, cx)? } else { self.cross(closing)? }
+        {
             return Ok(Some(step));
         }
         let (old, request) = self.stored(&closing.net)?;
@@ -337,7 +406,9 @@ impl Operator for DynamicFilter {
     fn push(&mut self, port: usize, mut chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         if let (1, MovingBound::Input(values, _)) = (port, &mut self.bound) {
             for (row, value) in self.rows.encode(chunk.column(0))?.into_iter().enumerate() {
-                value.into_iter().for_each(|value| *values.entry(value).or_default() += chunk.weight(row));
+                value
+                    .into_iter()
+                    .for_each(|value| *values.entry(value).or_default() += chunk.weight(row));
             }
             values.retain(|_, weight| *weight != 0);
             return Ok(());
@@ -346,16 +417,30 @@ impl Operator for DynamicFilter {
             let mut errors = Vec::new();
             let passes = bypass.evaluate(chunk.batch(), &mut errors)?;
             row_errors::record(cx, &expr.text, &chunk, &errors);
-            self.output.extend(Some(chunk.filter(passes.as_boolean())?).filter(|passed| !passed.is_empty()));
-            chunk = chunk.filter(&passes.as_boolean().iter().map(|passes| Some(passes != Some(true))).collect::<BooleanArray>())?;
+            self.output.extend(
+                Some(chunk.filter(passes.as_boolean())?).filter(|passed| !passed.is_empty()),
+            );
+            chunk = chunk.filter(
+                &passes
+                    .as_boolean()
+                    .iter()
+                    .map(|passes| Some(passes != Some(true)))
+                    .collect::<BooleanArray>(),
+            )?;
         }
         let values = chunk.column(self.node.column);
-        self.epoch.push(if values.null_count() == 0 { chunk } else { chunk.filter(&is_not_null(values)?)? });
+        self.epoch.push(if values.null_count() == 0 {
+            chunk
+        } else {
+            chunk.filter(&is_not_null(values)?)?
+        });
         Ok(())
     }
 
     fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
-        if let (false, MovingBound::Input(_, table)) = (std::mem::replace(&mut self.is_loaded, true), &self.bound) {
+        if let (false, MovingBound::Input(_, table)) =
+            (std::mem::replace(&mut self.is_loaded, true), &self.bound)
+        {
             self.requested = Some((PendingRead::Bound, Vec::new()));
             return Ok(OperatorStep::Need(vec![StateRequest::LoadShared(table.desc.id)]));
         }
@@ -381,12 +466,19 @@ impl Operator for DynamicFilter {
         if barrier.kind == BarrierKind::Initial {
             return Ok(());
         }
-        let (net, now) = (self.rows.net(&std::mem::take(&mut self.epoch))?, barrier_micros(barrier));
+        let (net, now) =
+            (self.rows.net(&std::mem::take(&mut self.epoch))?, barrier_micros(barrier));
         let target = self.target(now, cx)?;
         let before = std::mem::replace(&mut self.cut, target.clone());
         let budget = PAGES_PER_EPOCH * self.page_rows + 2 * net.keys.len();
-        self.closing =
-            Some(PendingBarrier { cursor: if self.has_timers() { Vec::new() } else { before }, net, target, budget, old: None, now });
+        self.closing = Some(PendingBarrier {
+            cursor: if self.has_timers() { Vec::new() } else { before },
+            net,
+            target,
+            budget,
+            old: None,
+            now,
+        });
         Ok(())
     }
 
@@ -396,7 +488,11 @@ impl Operator for DynamicFilter {
             return Ok(());
         }
         let rows = (self.rows.cached_rows() as f64 * bytes as f64 / held as f64) as usize;
-        if self.has_timers() { self.rows.keep(&[], rows) } else { self.rows.keep(&self.cut, rows / 2) }
+        if self.has_timers() {
+            self.rows.keep(&[], rows)
+        } else {
+            self.rows.keep(&self.cut, rows / 2)
+        }
     }
 
     fn next_timer(&self) -> Option<u64> {

@@ -35,20 +35,32 @@ fn invert(steps: &[CompiledStep], target: i64, mut above: i64, mut most: i64) ->
 
 /// How many steps convert a unit, and the sum of the shifts that follow them.
 fn split_shifts(steps: &[TimeStep]) -> (usize, i64) {
-    let conversions = steps.iter().rposition(|step| matches!(step, TimeStep::Map(..))).map_or(0, |last| last + 1);
-    let shifts = steps[conversions..].iter().map(|step| if let TimeStep::Shift(by) = step { *by } else { 0 });
+    let conversions =
+        steps.iter().rposition(|step| matches!(step, TimeStep::Map(..))).map_or(0, |last| last + 1);
+    let shifts = steps[conversions..]
+        .iter()
+        .map(|step| if let TimeStep::Shift(by) = step { *by } else { 0 });
     (conversions, shifts.fold(0, i64::saturating_add))
 }
 
 impl<'a> LeadingInput<'a> {
     /// Among the terms of a bound whose origins are accepted.
-    pub fn of(bound: &'a CompiledBound, watermarks: &'a [Watermark], accepts: impl Fn(u32) -> bool) -> Result<Option<Self>> {
+    pub fn of(
+        bound: &'a CompiledBound,
+        watermarks: &'a [Watermark],
+        accepts: impl Fn(u32) -> bool,
+    ) -> Result<Option<Self>> {
         let mut all = Vec::new();
         for term in bound.terms.iter().filter(|term| accepts(term.plan.origin)) {
             let Some(watermark) = term.input(watermarks) else { continue };
-            all.push(LeadingInput { term, watermark, reached: apply(&term.steps, progress(watermark))? });
+            all.push(LeadingInput {
+                term,
+                watermark,
+                reached: apply(&term.steps, progress(watermark))?,
+            });
         }
-        let (active, idle): (Vec<_>, Vec<_>) = all.into_iter().partition(|leader| leader.watermark.active.is_some());
+        let (active, idle): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|leader| leader.watermark.active.is_some());
         let slowest = active.into_iter().min_by_key(|leader| leader.reached);
         Ok(slowest.or_else(|| idle.into_iter().max_by_key(|leader| leader.reached)))
     }
@@ -63,15 +75,24 @@ impl<'a> LeadingInput<'a> {
         let shared = theirs.iter().rev().zip(own.iter().rev()).take_while(|(a, b)| a == b).count();
         let (their_steps, their_shift) = split_shifts(&theirs[..theirs.len() - shared]);
         let (own_steps, own_shift) = split_shifts(&own[..own.len() - shared]);
-        let event_time = progress(self.watermark).saturating_add(self.watermark.lateness).min(ENDED - 1);
+        let event_time =
+            progress(self.watermark).saturating_add(self.watermark.lateness).min(ENDED - 1);
         let converted = apply(&self.term.steps[..their_steps], event_time)?;
         if converted == UNKNOWN {
             return Ok(UNKNOWN);
         }
         // The range of a join may put the idle input behind the leader, but never ahead.
         let target = converted.saturating_add(their_shift.saturating_sub(own_shift).min(0));
-        let time = if own_steps == 0 { target } else { invert(&term.steps[..own_steps], target, UNKNOWN, ENDED - 1)? };
-        Ok(if apply(&term.steps, time)? == UNKNOWN { UNKNOWN } else { time.saturating_sub(idle.lateness) })
+        let time = if own_steps == 0 {
+            target
+        } else {
+            invert(&term.steps[..own_steps], target, UNKNOWN, ENDED - 1)?
+        };
+        Ok(if apply(&term.steps, time)? == UNKNOWN {
+            UNKNOWN
+        } else {
+            time.saturating_sub(idle.lateness)
+        })
     }
 }
 
@@ -83,7 +104,11 @@ pub(super) fn closing_time(
     watermarks: &[Watermark],
     mut time: i64,
 ) -> Result<i64> {
-    let leader = if own.active.is_none() { LeadingInput::of(bound, watermarks, |origin| follows.contains(&origin))? } else { None };
+    let leader = if own.active.is_none() {
+        LeadingInput::of(bound, watermarks, |origin| follows.contains(&origin))?
+    } else {
+        None
+    };
     for term in bound.terms.iter().filter(|term| term.plan.origin == own.origin) {
         // The input may be a view that has idle inputs itself.
         let mut limit = progress(own);

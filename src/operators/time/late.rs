@@ -35,7 +35,11 @@ pub(super) struct RowRejector {
 
 impl RowRejector {
     pub fn new(json: &Expr, relation: ObjectId, input: &Schema) -> Result<Self> {
-        Ok(RowRejector { json: CompiledExpr::compile(&json.bytes, input)?, position: format!("{{\"relation\": {relation}}}"), rows: 0 })
+        Ok(RowRejector {
+            json: CompiledExpr::compile(&json.bytes, input)?,
+            position: format!("{{\"relation\": {relation}}}"),
+            rows: 0,
+        })
     }
 
     fn reset_record(&self) -> ErrorRecord {
@@ -51,7 +55,15 @@ impl RowRejector {
     }
 
     /// Records the marked rows and returns the others.
-    pub fn remove(&mut self, chunk: &Chunk, marked: &[bool], column: usize, kind: &str, why: &str, cx: &mut OpContext) -> Result<Chunk> {
+    pub fn remove(
+        &mut self,
+        chunk: &Chunk,
+        marked: &[bool],
+        column: usize,
+        kind: &str,
+        why: &str,
+        cx: &mut OpContext,
+    ) -> Result<Chunk> {
         let rejected = chunk.filter(&BooleanArray::from(marked.to_vec()))?;
         let json = self.json.evaluate(rejected.batch(), &mut Vec::new())?;
         for (at, row) in json.as_string::<i32>().iter().enumerate() {
@@ -98,7 +110,9 @@ impl SettledWatermark {
     fn new(plan: &LateColumn, input: &Schema, graph: &FragmentGraph) -> Result<Self> {
         let def = graph.watermark_def(plan.origin);
         let data_type = input.field(plan.column).data_type();
-        let closing = graph.closing_bounds().filter(|bound| bound.0.iter().any(|term| term.origin == plan.origin));
+        let closing = graph
+            .closing_bounds()
+            .filter(|bound| bound.0.iter().any(|term| term.origin == plan.origin));
         Ok(SettledWatermark {
             plan: plan.clone(),
             time: UNKNOWN,
@@ -118,12 +132,24 @@ impl SettledWatermark {
 
     /// Whether an input that it shares a closing window with is active.
     fn has_active_leader(&self, watermarks: &[Watermark]) -> bool {
-        let followed = self.closing.iter().flat_map(|bound| &bound.terms).filter(|term| self.plan.follows.contains(&term.plan.origin));
+        let followed = self
+            .closing
+            .iter()
+            .flat_map(|bound| &bound.terms)
+            .filter(|term| self.plan.follows.contains(&term.plan.origin));
         followed.filter_map(|term| term.input(watermarks)).any(|other| other.active.is_some())
     }
 
-    fn settle(&mut self, watermarks: &[Watermark], now: u64, advances_after: Option<u64>) -> Result<()> {
-        let Some(own) = watermarks.iter().find(|watermark| watermark.origin == self.plan.origin) else { return Ok(()) };
+    fn settle(
+        &mut self,
+        watermarks: &[Watermark],
+        now: u64,
+        advances_after: Option<u64>,
+    ) -> Result<()> {
+        let Some(own) = watermarks.iter().find(|watermark| watermark.origin == self.plan.origin)
+        else {
+            return Ok(());
+        };
         self.holder = own.active.as_ref().map(|(_, holder)| holder.clone());
         self.lateness = own.lateness;
         self.time = self.time.max(if self.is_declared { own.without_idle() } else { own.low });
@@ -135,9 +161,14 @@ impl SettledWatermark {
             self.idle_since = None;
             return Ok(());
         }
-        match advances_after.filter(|_| self.time != UNKNOWN && !self.has_active_leader(watermarks)) {
+        match advances_after.filter(|_| self.time != UNKNOWN && !self.has_active_leader(watermarks))
+        {
             Some(timeout) => {
-                let start = if own.high == UNKNOWN { self.time } else { self.time.max(own.high.saturating_add_unsigned(timeout)) };
+                let start = if own.high == UNKNOWN {
+                    self.time
+                } else {
+                    self.time.max(own.high.saturating_add_unsigned(timeout))
+                };
                 let (since, start) = *self.idle_since.get_or_insert((now, start));
                 let elapsed = now.saturating_sub(since) / ADVANCE_MICROS * ADVANCE_MICROS;
                 self.time = self.time.max(start.saturating_add_unsigned(elapsed).min(ENDED - 1));
@@ -149,8 +180,15 @@ impl SettledWatermark {
     }
 
     fn watermark(&self) -> Watermark {
-        let active = self.holder.clone().filter(|_| self.time != ENDED).map(|holder| (self.time, holder));
-        Watermark { origin: self.plan.origin, low: self.time, active, high: self.high, lateness: self.lateness }
+        let active =
+            self.holder.clone().filter(|_| self.time != ENDED).map(|holder| (self.time, holder));
+        Watermark {
+            origin: self.plan.origin,
+            low: self.time,
+            active,
+            high: self.high,
+            lateness: self.lateness,
+        }
     }
 }
 
@@ -170,10 +208,20 @@ pub struct LateRowFilter {
 
 impl LateRowFilter {
     /// An operator without watermarks yet.
-    pub fn new(node: &LateRowsNode, input: &Schema, graph: &FragmentGraph, table: TableDesc, writes: bool) -> Result<Self> {
+    pub fn new(
+        node: &LateRowsNode,
+        input: &Schema,
+        graph: &FragmentGraph,
+        table: TableDesc,
+        writes: bool,
+    ) -> Result<Self> {
         Ok(LateRowFilter {
             relation: node.relation,
-            columns: node.columns.iter().map(|plan| SettledWatermark::new(plan, input, graph)).collect::<Result<_>>()?,
+            columns: node
+                .columns
+                .iter()
+                .map(|plan| SettledWatermark::new(plan, input, graph))
+                .collect::<Result<_>>()?,
             advances_after: node.advances_after_micros,
             table: StateTable::new(table)?,
             writes,
@@ -189,7 +237,9 @@ impl LateRowFilter {
             return Ok(());
         }
         self.columns.iter_mut().for_each(|column| column.saved = column.time);
-        let positions = Int32Array::from_iter_values(self.columns.iter().map(|column| column.plan.position as i32));
+        let positions = Int32Array::from_iter_values(
+            self.columns.iter().map(|column| column.plan.position as i32),
+        );
         let times = Int64Array::from_iter_values(self.columns.iter().map(|column| column.time));
         let columns: Vec<ArrayRef> = vec![Arc::new(positions), Arc::new(times)];
         cx.writes.extend(self.table.write(columns, &vec![false; self.columns.len()])?);
@@ -200,20 +250,28 @@ impl LateRowFilter {
 impl Operator for LateRowFilter {
     fn push(&mut self, _port: usize, mut chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         for column in &mut self.columns {
-            let is_late = |time: Option<i64>| time.is_some_and(|time| time < column.time || column.time == ENDED);
+            let is_late = |time: Option<i64>| {
+                time.is_some_and(|time| time < column.time || column.time == ENDED)
+            };
             let times = integers(chunk.column(column.plan.column))?;
             if !is_late(min(&times)) {
                 continue;
             }
             if column.is_processing_time && column.time != ENDED {
-                let raised = times.iter().map(|time| time.map(|time| time.max(column.time))).collect();
+                let raised =
+                    times.iter().map(|time| time.map(|time| time.max(column.time))).collect();
                 let mut columns = chunk.batch().columns().to_vec();
-                columns[column.plan.column] = time_frames::times(&raised, chunk.column(column.plan.column).data_type())?;
+                columns[column.plan.column] =
+                    time_frames::times(&raised, chunk.column(column.plan.column).data_type())?;
                 chunk = chunk.with_columns(chunk.schema(), columns)?;
             } else {
-                let (late, before) = (times.iter().map(is_late).collect::<Vec<_>>(), self.rejected.rows);
-                let why =
-                    if column.time == ENDED { "the row came after the end of a bounded source" } else { "the row is below the watermark" };
+                let (late, before) =
+                    (times.iter().map(is_late).collect::<Vec<_>>(), self.rejected.rows);
+                let why = if column.time == ENDED {
+                    "the row came after the end of a bounded source"
+                } else {
+                    "the row is below the watermark"
+                };
                 chunk = self.rejected.remove(&chunk, &late, column.plan.column, LATE, why, cx)?;
                 column.late_rows += self.rejected.rows - before;
             }
@@ -232,13 +290,20 @@ impl Operator for LateRowFilter {
     fn supply(&mut self, StateRows { rows, .. }: StateRows, _cx: &mut OpContext) -> Result<()> {
         // A replaced source may have its column at another position.
         let is_only = self.columns.len() == 1;
-        for (position, time) in integers(rows.column(0))?.values().iter().zip(integers(rows.column(1))?.values()) {
-            for column in self
-                .columns
-                .iter_mut()
-                .filter(|column| if is_only { *time >= column.time } else { column.plan.position as i64 == *position })
-            {
-                column.was_reset = column.unit_check.as_ref().map_or(Ok(false), |check| check.has_wrong_unit(*time))?;
+        for (position, time) in
+            integers(rows.column(0))?.values().iter().zip(integers(rows.column(1))?.values())
+        {
+            for column in self.columns.iter_mut().filter(|column| {
+                if is_only {
+                    *time >= column.time
+                } else {
+                    column.plan.position as i64 == *position
+                }
+            }) {
+                column.was_reset = column
+                    .unit_check
+                    .as_ref()
+                    .map_or(Ok(false), |check| check.has_wrong_unit(*time))?;
                 column.time = if column.was_reset { UNKNOWN } else { *time };
                 column.saved = *time;
             }
@@ -266,7 +331,8 @@ impl Operator for LateRowFilter {
     }
 
     fn next_timer(&self) -> Option<u64> {
-        let (since, _) = self.columns.iter().find_map(|column| column.idle_since).filter(|_| self.writes)?;
+        let (since, _) =
+            self.columns.iter().find_map(|column| column.idle_since).filter(|_| self.writes)?;
         Some(self.now + ADVANCE_MICROS - (self.now - since) % ADVANCE_MICROS)
     }
 

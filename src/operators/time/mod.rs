@@ -51,7 +51,11 @@ impl UnaryExpr {
         self.evaluate_with_errors(input, &mut Vec::new())
     }
 
-    fn evaluate_with_errors(&self, input: ArrayRef, errors: &mut Vec<RowError>) -> Result<ArrayRef> {
+    fn evaluate_with_errors(
+        &self,
+        input: ArrayRef,
+        errors: &mut Vec<RowError>,
+    ) -> Result<ArrayRef> {
         self.expr.evaluate(&RecordBatch::try_new(self.schema.clone(), vec![input])?, errors)
     }
 }

@@ -5,7 +5,10 @@
 
 use crate::state::arena::{RowArena, split_weights};
 use crate::{StateRequest, StateRows};
-use arrow::array::{Array, ArrayRef, BinaryArray, BinaryBuilder, Int64Array, RecordBatch, UInt32Array, new_null_array};
+use arrow::array::{
+    Array, ArrayRef, BinaryArray, BinaryBuilder, Int64Array, RecordBatch, UInt32Array,
+    new_null_array,
+};
 use arrow::compute::{take, take_record_batch};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::plan::DynamicFilterNode;
@@ -55,7 +58,8 @@ impl NetChanges {
         let (mut from, mut to) = (0, self.keys.len());
         while from < to {
             let middle = (from + to) / 2;
-            (from, to) = if self.keys.value(middle) < key { (middle + 1, to) } else { (from, middle) };
+            (from, to) =
+                if self.keys.value(middle) < key { (middle + 1, to) } else { (from, middle) };
         }
         (from < self.keys.len() && self.keys.value(from) == key).then_some(from)
     }
@@ -93,7 +97,13 @@ pub fn from_table_key(key: &[u8]) -> Box<[u8]> {
 
 impl RangeRows {
     /// Nothing is cached yet. `page_rows`: about how many rows an extension of the range reads.
-    pub fn new(node: &DynamicFilterNode, schema: &SchemaRef, desc: TableDesc, vnodes: Range<VNode>, page_rows: usize) -> Result<Self> {
+    pub fn new(
+        node: &DynamicFilterNode,
+        schema: &SchemaRef,
+        desc: TableDesc,
+        vnodes: Range<VNode>,
+        page_rows: usize,
+    ) -> Result<Self> {
         let field = |at: usize| KeyField::ascending(schema.field(at).data_type().clone());
         let vnodes = if node.distribution.is_empty() { 0..1 } else { vnodes };
         Ok(RangeRows {
@@ -115,7 +125,9 @@ impl RangeRows {
     /// Values in key encoding; NULL stays NULL.
     pub fn encode(&self, values: &ArrayRef) -> Result<Vec<Option<Vec<u8>>>> {
         let keys = self.values.encode(std::slice::from_ref(values), values.len())?;
-        Ok((0..values.len()).map(|row| values.is_valid(row).then(|| keys.value(row).to_vec())).collect())
+        Ok((0..values.len())
+            .map(|row| values.is_valid(row).then(|| keys.value(row).to_vec()))
+            .collect())
     }
 
     /// Sums the changes of an epoch. No value is NULL.
@@ -124,9 +136,14 @@ impl RangeRows {
         let mut keys = BinaryBuilder::new();
         for chunk in chunks {
             let (columns, rows) = (chunk.batch().columns(), chunk.num_rows());
-            let (values, whole) = (self.values.encode(&columns[self.column..=self.column], rows)?, self.whole_rows.encode(columns, rows)?);
-            let placing: Vec<ArrayRef> = self.distribution.iter().map(|at| columns[*at].clone()).collect();
-            let vnodes = if placing.is_empty() { vec![0; rows] } else { vnode::of_columns(&placing, rows)? };
+            let (values, whole) = (
+                self.values.encode(&columns[self.column..=self.column], rows)?,
+                self.whole_rows.encode(columns, rows)?,
+            );
+            let placing: Vec<ArrayRef> =
+                self.distribution.iter().map(|at| columns[*at].clone()).collect();
+            let vnodes =
+                if placing.is_empty() { vec![0; rows] } else { vnode::of_columns(&placing, rows)? };
             let mut key = Vec::new();
             for (row, vnode) in vnodes.iter().enumerate() {
                 key.clear();
@@ -145,9 +162,16 @@ impl RangeRows {
                 None => sums.push((*row, all.weight(*row as usize))),
             }
         }
-        let (picks, weights): (Vec<u32>, Vec<i64>) = sums.into_iter().filter(|(_, sum)| *sum != 0).unzip();
+        let (picks, weights): (Vec<u32>, Vec<i64>) =
+            sums.into_iter().filter(|(_, sum)| *sum != 0).unzip();
         let keys = BinaryArray::from_iter_values(picks.iter().map(|row| keys.value(*row as usize)));
-        Ok(NetChanges { keys, rows: Chunk::compacted(take_record_batch(all.batch(), &UInt32Array::from(picks))?, weights)? })
+        Ok(NetChanges {
+            keys,
+            rows: Chunk::compacted(
+                take_record_batch(all.batch(), &UInt32Array::from(picks))?,
+                weights,
+            )?,
+        })
     }
 
     /// Whether a key is within the cached range.
@@ -156,8 +180,14 @@ impl RangeRows {
     }
 
     /// The cached rows between two cuts.
-    pub fn between<'a>(&'a self, from: &'a [u8], to: &'a [u8]) -> impl DoubleEndedIterator<Item = (&'a [u8], u32)> {
-        self.cached.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to.max(from)))).map(|(key, row)| (&**key, *row))
+    pub fn between<'a>(
+        &'a self,
+        from: &'a [u8],
+        to: &'a [u8],
+    ) -> impl DoubleEndedIterator<Item = (&'a [u8], u32)> {
+        self.cached
+            .range::<[u8], _>((Bound::Included(from), Bound::Excluded(to.max(from))))
+            .map(|(key, row)| (&**key, *row))
     }
 
     /// The multiplicity of a cached row.
@@ -173,7 +203,9 @@ impl RangeRows {
 
     /// Deletes the cached rows between two cuts, except those that `stays` names.
     pub fn delete(&mut self, from: &[u8], to: &[u8], stays: impl Fn(&[u8]) -> bool) {
-        for (key, row) in self.cached.extract_if(Box::<[u8]>::from(from)..to.into(), |key, _| !stays(key)) {
+        for (key, row) in
+            self.cached.extract_if(Box::<[u8]>::from(from)..to.into(), |key, _| !stays(key))
+        {
             self.arena.set_weight(row, 0);
             append_table_key(&mut self.deleted, &key);
         }
@@ -181,7 +213,8 @@ impl RangeRows {
 
     /// Forgets all rows; the range becomes empty at a cut.
     pub fn restart_at(&mut self, cut: &[u8]) -> Result<()> {
-        (self.cached, self.arena, self.range) = (BTreeMap::new(), RowArena::new(&self.schema)?, cut.to_vec()..cut.to_vec());
+        (self.cached, self.arena, self.range) =
+            (BTreeMap::new(), RowArena::new(&self.schema)?, cut.to_vec()..cut.to_vec());
         Ok(())
     }
 
@@ -189,15 +222,26 @@ impl RangeRows {
     pub fn request_adjacent(&self, reverse: bool) -> Vec<StateRequest> {
         let request = |vnode: VNode| {
             let key = |cut: &[u8]| [&vnode.to_be_bytes(), cut].concat();
-            let (from, to) = if reverse { (key(&[]), key(&self.range.start)) } else { (key(&self.range.end), key(TOP)) };
-            StateRequest::Range { table: self.desc.id, range: (Bound::Included(from), Bound::Excluded(to)), limit: self.page_rows, reverse }
+            let (from, to) = if reverse {
+                (key(&[]), key(&self.range.start))
+            } else {
+                (key(&self.range.end), key(TOP))
+            };
+            StateRequest::Range {
+                table: self.desc.id,
+                range: (Bound::Included(from), Bound::Excluded(to)),
+                limit: self.page_rows,
+                reverse,
+            }
         };
         self.vnodes.clone().map(request).collect()
     }
 
     /// Extends the range as far as all pages reach.
     pub fn extend(&mut self, pages: &[StateRows], reverse: bool) -> Result<()> {
-        let keys_of = |page: &StateRows| page.keys.clone().ok_or_else(|| Error::internal("a page came without keys"));
+        let keys_of = |page: &StateRows| {
+            page.keys.clone().ok_or_else(|| Error::internal("a page came without keys"))
+        };
         let mut ends = Vec::new();
         for page in pages.iter().filter(|page| !page.last) {
             ends.extend(keys_of(page)?.iter().next_back().flatten().map(|key| key[2..].to_vec()));
@@ -205,10 +249,16 @@ impl RangeRows {
         if reverse {
             self.range.start = ends.into_iter().max().unwrap_or_default();
         } else {
-            self.range.end = ends.into_iter().min().map_or(TOP.to_vec(), |last| [&last, &TOP[..3]].concat());
+            self.range.end =
+                ends.into_iter().min().map_or(TOP.to_vec(), |last| [&last, &TOP[..3]].concat());
         }
         for page in pages {
-            let keys: Vec<Box<[u8]>> = keys_of(page)?.iter().flatten().map(from_table_key).take_while(|key| self.covers(key)).collect();
+            let keys: Vec<Box<[u8]>> = keys_of(page)?
+                .iter()
+                .flatten()
+                .map(from_table_key)
+                .take_while(|key| self.covers(key))
+                .collect();
             let (columns, weights) = split_weights(&page.rows.slice(0, keys.len()))?;
             self.cache(keys, &columns, &weights)?;
         }
@@ -223,7 +273,10 @@ impl RangeRows {
     }
 
     /// Asks for the rows with some keys.
-    pub fn request_state<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Result<Option<StateRequest>> {
+    pub fn request_state<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<Option<StateRequest>> {
         let mut wanted = BinaryBuilder::new();
         keys.for_each(|key| append_table_key(&mut wanted, key));
         let (keys, _) = sorted(&wanted.finish())?;
@@ -231,14 +284,23 @@ impl RangeRows {
     }
 
     /// Gives the rows of an epoch their new weights, and returns the epoch's writes.
-    pub fn commit(&mut self, net: &NetChanges, old: &[i64], new: &[i64]) -> Result<Vec<TableWrite>> {
+    pub fn commit(
+        &mut self,
+        net: &NetChanges,
+        old: &[i64],
+        new: &[i64],
+    ) -> Result<Vec<TableWrite>> {
         let (mut put_keys, mut puts, mut fresh) = (BinaryBuilder::new(), Vec::new(), Vec::new());
         for at in (0..old.len()).filter(|at| old[*at] != new[*at]) {
             let key = net.keys.value(at);
             append_table_key(if new[at] == 0 { &mut self.deleted } else { &mut put_keys }, key);
             puts.extend((new[at] != 0).then_some(at as u32));
             if self.covers(key) {
-                let cached = if new[at] == 0 { self.cached.remove(key) } else { self.cached.get(key).copied().filter(|_| old[at] != 0) };
+                let cached = if new[at] == 0 {
+                    self.cached.remove(key)
+                } else {
+                    self.cached.get(key).copied().filter(|_| old[at] != 0)
+                };
                 match cached {
                     Some(row) => self.arena.set_weight(row, new[at]),
                     None => fresh.push(at as u32),
@@ -247,21 +309,45 @@ impl RangeRows {
         }
         let picked = |rows: &[u32]| -> Result<(Vec<ArrayRef>, Vec<i64>)> {
             let picks = UInt32Array::from(rows.to_vec());
-            let columns = net.rows.batch().columns().iter().map(|column| take(column, &picks, None)).collect::<Result<_, _>>()?;
+            let columns = net
+                .rows
+                .batch()
+                .columns()
+                .iter()
+                .map(|column| take(column, &picks, None))
+                .collect::<Result<_, _>>()?;
             Ok((columns, rows.iter().map(|at| new[*at as usize]).collect()))
         };
         self.arena.checkpointed();
         let (columns, weights) = picked(&fresh)?;
-        self.cache(fresh.iter().map(|at| net.keys.value(*at as usize).into()).collect(), &columns, &weights)?;
+        self.cache(
+            fresh.iter().map(|at| net.keys.value(*at as usize).into()).collect(),
+            &columns,
+            &weights,
+        )?;
         let (keys, order) = sorted(&put_keys.finish())?;
-        let (mut columns, weights) = picked(&order.iter().map(|at| puts[*at as usize]).collect::<Vec<_>>())?;
+        let (mut columns, weights) =
+            picked(&order.iter().map(|at| puts[*at as usize]).collect::<Vec<_>>())?;
         columns.push(Arc::new(Int64Array::from(weights)));
         let (table, schema) = (self.desc.id, &self.desc.schema);
-        let put = TableWrite { table, keys, rows: RecordBatch::try_new(schema.clone(), columns)?, tombstones: None };
+        let put = TableWrite {
+            table,
+            keys,
+            rows: RecordBatch::try_new(schema.clone(), columns)?,
+            tombstones: None,
+        };
         let (keys, _) = sorted(&self.deleted.finish())?;
-        let nulls = schema.fields().iter().map(|field| new_null_array(field.data_type(), keys.len())).collect();
-        let delete =
-            TableWrite { table, rows: RecordBatch::try_new(schema.clone(), nulls)?, tombstones: Some(vec![true; keys.len()].into()), keys };
+        let nulls = schema
+            .fields()
+            .iter()
+            .map(|field| new_null_array(field.data_type(), keys.len()))
+            .collect();
+        let delete = TableWrite {
+            table,
+            rows: RecordBatch::try_new(schema.clone(), nulls)?,
+            tombstones: Some(vec![true; keys.len()].into()),
+            keys,
+        };
         Ok([put, delete].into_iter().filter(|write| !write.keys.is_empty()).collect())
     }
 
@@ -289,6 +375,8 @@ impl RangeRows {
 
     /// Bytes of memory held.
     pub fn memory_bytes(&self) -> usize {
-        self.arena.memory_bytes() + self.cached.len() * (ENTRY_BYTES + self.cached.keys().next().map_or(0, |key| key.len()))
+        self.arena.memory_bytes()
+            + self.cached.len()
+                * (ENTRY_BYTES + self.cached.keys().next().map_or(0, |key| key.len()))
     }
 }

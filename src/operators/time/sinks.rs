@@ -23,7 +23,12 @@ pub(super) struct SinkWatermarks {
 
 impl SinkWatermarks {
     fn entry(&mut self, sink: ObjectId, now: u64) -> &mut SinkTime {
-        self.sinks.entry(sink).or_insert(SinkTime { written: UNKNOWN, release: None, watermark: UNKNOWN, busy_at: Some(now) })
+        self.sinks.entry(sink).or_insert(SinkTime {
+            written: UNKNOWN,
+            release: None,
+            watermark: UNKNOWN,
+            busy_at: Some(now),
+        })
     }
 
     pub fn begin_write(&mut self, effect: &WatermarkEffect, now: u64) {
@@ -47,20 +52,31 @@ impl SinkWatermarks {
 
     /// Takes the watermark of the current write's rows. Returns false if no sink wrote them.
     pub fn defer(&mut self, watermark: i64) -> bool {
-        let Some(sink) = self.writer.and_then(|sink| self.sinks.get_mut(&sink)) else { return false };
+        let Some(sink) = self.writer.and_then(|sink| self.sinks.get_mut(&sink)) else {
+            return false;
+        };
         sink.written = sink.written.max(watermark);
         true
     }
 
     /// The sinks' watermark at the end of an epoch. Those without a write after `idle_before` become idle.
-    pub fn settle(&mut self, idle_before: u64, watermark_at: impl Fn(i64) -> Result<i64>) -> Result<Option<i64>> {
+    pub fn settle(
+        &mut self,
+        idle_before: u64,
+        watermark_at: impl Fn(i64) -> Result<i64>,
+    ) -> Result<Option<i64>> {
         for sink in self.sinks.values_mut() {
             if let Some(event_time) = sink.release.take() {
                 sink.watermark = sink.watermark.max(sink.written.min(watermark_at(event_time)?));
             }
             sink.busy_at = sink.busy_at.filter(|at| *at > idle_before);
         }
-        let slowest = self.sinks.values().filter(|sink| sink.busy_at.is_some()).map(|sink| sink.watermark).min();
+        let slowest = self
+            .sinks
+            .values()
+            .filter(|sink| sink.busy_at.is_some())
+            .map(|sink| sink.watermark)
+            .min();
         Ok(slowest.or_else(|| self.sinks.values().map(|sink| sink.watermark).max()))
     }
 

@@ -15,7 +15,9 @@ use arrow::datatypes::{DataType, Schema};
 use eddyline_expr::time_frames::{self, infinities, integers};
 use eddyline_protocol::error_record::FUTURE;
 use eddyline_protocol::plan::{WatermarkLabel, WatermarkNode};
-use eddyline_protocol::watermark::{ENDED, ReadProgress, UNKNOWN, Watermark, WatermarkHolder, WatermarkStatus};
+use eddyline_protocol::watermark::{
+    ENDED, ReadProgress, UNKNOWN, Watermark, WatermarkHolder, WatermarkStatus,
+};
 use eddyline_protocol::{Barrier, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +62,9 @@ pub struct SplitWatermarks {
 
 /// The watermark after a row with some time, unless the expression fails for it.
 fn watermark_at(expr: &UnaryExpr, time: i64) -> Result<Option<i64>> {
-    Ok(max(&integers(&expr.evaluate(time_frames::times(&Int64Array::from(vec![time]), expr.input())?)?)?))
+    Ok(max(&integers(
+        &expr.evaluate(time_frames::times(&Int64Array::from(vec![time]), expr.input())?)?,
+    )?))
 }
 
 /// How far an expression stays behind its column. It is measured at the end of 1969, where months and truncation lag most.
@@ -71,7 +75,11 @@ fn lateness(expr: &UnaryExpr) -> Result<i64> {
 
 impl SplitWatermarks {
     /// An operator that has seen no split yet.
-    pub fn new(node: &WatermarkNode, input: &Schema, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
+    pub fn new(
+        node: &WatermarkNode,
+        input: &Schema,
+        tables: &dyn Fn(TableId) -> Result<TableDesc>,
+    ) -> Result<Self> {
         let expr = UnaryExpr::new(&node.def.expr, input.field(node.def.column).data_type())?;
         Ok(SplitWatermarks {
             lateness: lateness(&expr)?,
@@ -129,24 +137,39 @@ impl SplitWatermarks {
     }
 
     fn watermark(&self) -> Watermark {
-        let held = |time: i64, split: &str| Some((time, WatermarkHolder { relation: self.node.relation, split: split.into() }));
+        let held = |time: i64, split: &str| {
+            Some((time, WatermarkHolder { relation: self.node.relation, split: split.into() }))
+        };
         let (low, active) = match self.reader {
             _ if !self.node.holds => (ENDED, None),
             ReaderState::Ended => (ENDED, None),
             ReaderState::Silent => (UNKNOWN, held(UNKNOWN, "reader")),
             ReaderState::Reading => {
-                let lowest = self.active.keys().map(|split| (self.times.get(split).copied().unwrap_or(UNKNOWN), split)).min();
+                let lowest = self
+                    .active
+                    .keys()
+                    .map(|split| (self.times.get(split).copied().unwrap_or(UNKNOWN), split))
+                    .min();
                 (UNKNOWN, lowest.and_then(|(time, split)| held(time, split)))
             }
         };
-        Watermark { origin: self.node.origin, low, active, high: self.high, lateness: self.lateness }
+        Watermark {
+            origin: self.node.origin,
+            low,
+            active,
+            high: self.high,
+            lateness: self.lateness,
+        }
     }
 
     /// The latest time that a row may have now.
     fn limit(&self) -> i64 {
         let ahead = self.node.def.max_ahead_micros.filter(|_| !self.node.def.is_processing_time);
-        let micros = ahead.map(|ahead| i64::try_from(self.read_at.saturating_add(ahead)).unwrap_or(i64::MAX));
-        micros.map_or(i64::MAX, |micros| if *self.expr.input() == DataType::Date32 { micros / DAY_MICROS } else { micros })
+        let micros = ahead
+            .map(|ahead| i64::try_from(self.read_at.saturating_add(ahead)).unwrap_or(i64::MAX));
+        micros.map_or(i64::MAX, |micros| {
+            if *self.expr.input() == DataType::Date32 { micros / DAY_MICROS } else { micros }
+        })
     }
 
     fn advance(&mut self, split: String, time: i64) {
@@ -158,10 +181,15 @@ impl SplitWatermarks {
     }
 
     fn release_deferred(&mut self, now: u64) -> Result<()> {
-        let idle_before = self.node.def.idle_micros.map_or(0, |timeout| now.saturating_sub(timeout));
+        let idle_before =
+            self.node.def.idle_micros.map_or(0, |timeout| now.saturating_sub(timeout));
         let released = self.sinks.settle(idle_before, |event_time| match event_time {
             ENDED => Ok(ENDED),
-            time => Ok(watermark_at(&self.expr, time)?.unwrap_or(if time < 0 { UNKNOWN } else { ENDED })),
+            time => Ok(watermark_at(&self.expr, time)?.unwrap_or(if time < 0 {
+                UNKNOWN
+            } else {
+                ENDED
+            })),
         })?;
         if let Some(time) = released {
             self.advance(STATEMENTS.to_owned(), time);
@@ -173,7 +201,8 @@ impl SplitWatermarks {
         let splits = std::mem::take(&mut self.unsaved);
         let Some(table) = &self.table else { return Ok(()) };
         let times = Int64Array::from_iter_values(splits.iter().map(|split| self.times[split]));
-        let columns: Vec<ArrayRef> = vec![Arc::new(StringArray::from_iter_values(&splits)), Arc::new(times)];
+        let columns: Vec<ArrayRef> =
+            vec![Arc::new(StringArray::from_iter_values(&splits)), Arc::new(times)];
         cx.writes.extend(table.write(columns, &vec![false; splits.len()])?);
         Ok(())
     }
@@ -184,13 +213,22 @@ impl Operator for SplitWatermarks {
         let (column, limit) = (self.node.def.column, self.limit());
         let mut watermarks = integers(&self.expr.evaluate(chunk.column(column).clone())?)?;
         let times = integers(chunk.column(column))?;
-        let runs = if self.table.is_some() { std::mem::take(&mut self.runs) } else { vec![(STATEMENTS.to_owned(), chunk.num_rows())] };
+        let runs = if self.table.is_some() {
+            std::mem::take(&mut self.runs)
+        } else {
+            vec![(STATEMENTS.to_owned(), chunk.num_rows())]
+        };
         if runs.iter().map(|(_, rows)| rows).sum::<usize>() != chunk.num_rows() {
             return Err(Error::internal("a reader did not report the split of each row"));
         }
         self.pending = Some(if max(&times).is_some_and(|latest| latest > limit) {
-            let is_ahead: Vec<bool> = times.iter().map(|time| time.is_some_and(|time| time > limit)).collect();
-            watermarks = watermarks.iter().zip(&is_ahead).map(|(time, is_ahead)| time.filter(|_| !is_ahead)).collect();
+            let is_ahead: Vec<bool> =
+                times.iter().map(|time| time.is_some_and(|time| time > limit)).collect();
+            watermarks = watermarks
+                .iter()
+                .zip(&is_ahead)
+                .map(|(time, is_ahead)| time.filter(|_| !is_ahead))
+                .collect();
             self.rejected.remove(
                 &chunk,
                 &is_ahead,
@@ -204,9 +242,15 @@ impl Operator for SplitWatermarks {
         });
         // An infinite time would make all later rows late.
         if let Some(infinite) = infinities(self.expr.input())
-            && [min(&watermarks), max(&watermarks)].iter().flatten().any(|time| infinite.contains(time))
+            && [min(&watermarks), max(&watermarks)]
+                .iter()
+                .flatten()
+                .any(|time| infinite.contains(time))
         {
-            watermarks = watermarks.iter().map(|time| time.filter(|time| !infinite.contains(time))).collect();
+            watermarks = watermarks
+                .iter()
+                .map(|time| time.filter(|time| !infinite.contains(time)))
+                .collect();
         }
         let mut start = 0;
         for (split, rows) in runs {
@@ -221,7 +265,9 @@ impl Operator for SplitWatermarks {
     }
 
     fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
-        if let Some(table) = self.node.splits.filter(|_| !std::mem::replace(&mut self.is_loaded, true)) {
+        if let Some(table) =
+            self.node.splits.filter(|_| !std::mem::replace(&mut self.is_loaded, true))
+        {
             return Ok(OperatorStep::Need(vec![StateRequest::LoadShared(table)]));
         }
         Ok(emit_pending(&mut self.pending))
@@ -229,7 +275,8 @@ impl Operator for SplitWatermarks {
 
     fn supply(&mut self, StateRows { rows, .. }: StateRows, _cx: &mut OpContext) -> Result<()> {
         let (splits, times) = (rows.column(0).as_string::<i32>(), integers(rows.column(1))?);
-        self.times.extend(splits.iter().flatten().map(str::to_owned).zip(times.values().iter().copied()));
+        self.times
+            .extend(splits.iter().flatten().map(str::to_owned).zip(times.values().iter().copied()));
         Ok(())
     }
 
@@ -265,7 +312,13 @@ impl Operator for SplitWatermarks {
             return (self.last_emitted.as_ref() != Some(&self.watermark())).then_some(0);
         }
         let statements = self.active.values().next().filter(|_| self.node.holds).copied();
-        Some(statements.into_iter().chain(self.sinks.oldest_write()).min()?.saturating_add(self.node.def.idle_micros?))
+        Some(
+            statements
+                .into_iter()
+                .chain(self.sinks.oldest_write())
+                .min()?
+                .saturating_add(self.node.def.idle_micros?),
+        )
     }
 
     fn watermarks(&self) -> Vec<WatermarkStatus> {

@@ -10,7 +10,9 @@ use crate::state::column::NIL;
 use crate::state::consolidation::ConsolidatedChunk;
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
-use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{
+    Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array,
+};
 use arrow::compute::{concat_batches, take, take_record_batch};
 use arrow::datatypes::SchemaRef;
 use eddyline_expr::memory;
@@ -75,11 +77,16 @@ impl TemporalJoin {
         let emitted = |(identity, table): &(Vec<usize>, TableId)| {
             let table = tables(*table)?;
             let key = identity.iter().copied().map(KeyColumn::ascending).collect();
-            let identities = StateTable::new(TableDesc { schema: node.schema.clone(), key, ..table.clone() })?;
+            let identities =
+                StateTable::new(TableDesc { schema: node.schema.clone(), key, ..table.clone() })?;
             Ok::<_, Error>(EmittedRows { table: StateTable::new(table)?, identities, copies: 0 })
         };
         Ok(TemporalJoin {
-            residual: node.residual.as_ref().map(|expr| ResidualPredicate::new(expr, &node.schema, &upstream.schema)).transpose()?,
+            residual: node
+                .residual
+                .as_ref()
+                .map(|expr| ResidualPredicate::new(expr, &node.schema, &upstream.schema))
+                .transpose()?,
             emitted: node.emitted.as_ref().map(emitted).transpose()?,
             node: node.clone(),
             upstream: StateTable::new(upstream)?,
@@ -95,46 +102,77 @@ impl TemporalJoin {
 
     fn holds_input(&mut self) -> Result<bool> {
         match &self.emitted {
-            Some(emitted) => ConsolidatedChunk::hold(&emitted.identities, &row_errors::nullable(&self.node.schema), &mut self.input),
+            Some(emitted) => ConsolidatedChunk::hold(
+                &emitted.identities,
+                &row_errors::nullable(&self.node.schema),
+                &mut self.input,
+            ),
             None => Ok(self.memory_bytes() <= ConsolidatedChunk::hold_limit()),
         }
     }
 
     fn request_state(&mut self, piece: Chunk) -> Result<StateRequest> {
         let (batch, rows) = (piece.batch(), piece.num_rows());
-        let (table, keys, is_whole_key) = match self.emitted.as_ref().filter(|_| piece.weight(0) < 0) {
-            Some(emitted) => (emitted.table.desc.id, emitted.identities.keys(batch.columns(), rows)?, false),
-            None => {
-                let keys = self.upstream.codec.encode(&columns_of(batch, self.node.keys.iter().copied()), rows)?;
-                (self.node.table, keys, self.node.keys.len() == self.upstream.desc.key.len())
-            }
-        };
-        let mut distinct: Vec<Vec<u8>> = sorted(&keys)?.0.iter().flatten().map(<[u8]>::to_vec).collect();
+        let (table, keys, is_whole_key) =
+            match self.emitted.as_ref().filter(|_| piece.weight(0) < 0) {
+                Some(emitted) => {
+                    (emitted.table.desc.id, emitted.identities.keys(batch.columns(), rows)?, false)
+                }
+                None => {
+                    let keys = self
+                        .upstream
+                        .codec
+                        .encode(&columns_of(batch, self.node.keys.iter().copied()), rows)?;
+                    (self.node.table, keys, self.node.keys.len() == self.upstream.desc.key.len())
+                }
+            };
+        let mut distinct: Vec<Vec<u8>> =
+            sorted(&keys)?.0.iter().flatten().map(<[u8]>::to_vec).collect();
         distinct.dedup();
         self.requested = Some((piece, keys, Vec::new()));
         let keys = BinaryArray::from_iter_values(distinct);
-        Ok(if is_whole_key { StateRequest::Get { table, keys } } else { StateRequest::Prefixes { table, prefixes: keys } })
+        Ok(if is_whole_key {
+            StateRequest::Get { table, keys }
+        } else {
+            StateRequest::Prefixes { table, prefixes: keys }
+        })
     }
 
     fn emit(&mut self, columns: Vec<ArrayRef>, weights: Vec<i64>) -> Result<()> {
         let options = RecordBatchOptions::new().with_row_count(Some(weights.len()));
-        let chunk = Chunk::compacted(RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?, weights)?;
+        let chunk = Chunk::compacted(
+            RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?,
+            weights,
+        )?;
         let rows = chunk.num_rows();
-        self.output.extend((0..rows).step_by(OUTPUT_ROWS).map(|start| chunk.slice(start, OUTPUT_ROWS.min(rows - start))));
+        self.output.extend(
+            (0..rows)
+                .step_by(OUTPUT_ROWS)
+                .map(|start| chunk.slice(start, OUTPUT_ROWS.min(rows - start))),
+        );
         Ok(())
     }
 
     /// Columns of pairs, by their positions in the row followed by the table.
-    fn paired(&self, wanted: &[usize], piece: &Chunk, found: &RecordBatch, pairs: &[(u32, u32)]) -> Result<Vec<ArrayRef>> {
+    fn paired(
+        &self,
+        wanted: &[usize],
+        piece: &Chunk,
+        found: &RecordBatch,
+        pairs: &[(u32, u32)],
+    ) -> Result<Vec<ArrayRef>> {
         let (own, other): (Vec<u32>, Vec<u32>) = pairs.iter().copied().unzip();
         // A wide row of the table is copied into each of its pairs.
         let copied = wanted.iter().filter_map(|at| at.checked_sub(self.node.schema.fields().len()));
-        let row_bytes =
-            copied.map(|at| memory::value_bytes(found.column(at), 0..found.num_rows())).sum::<usize>() / found.num_rows().max(1);
+        let row_bytes = copied
+            .map(|at| memory::value_bytes(found.column(at), 0..found.num_rows()))
+            .sum::<usize>()
+            / found.num_rows().max(1);
         if row_bytes * other.iter().filter(|row| **row != NIL).count() > memory::row_allowance() {
             return Err(memory::exceeded());
         }
-        let (own, other, width) = (UInt32Array::from(own), positions(&other), self.node.schema.fields().len());
+        let (own, other, width) =
+            (UInt32Array::from(own), positions(&other), self.node.schema.fields().len());
         let column = |at: &usize| match at.checked_sub(width) {
             None => Ok(take(piece.column(*at), &own, None)?),
             Some(at) => Ok(take(found.column(at), &other, None)?),
@@ -143,32 +181,57 @@ impl TemporalJoin {
     }
 
     /// The pairs that satisfy the whole condition, by row; `NIL` pads a row without any.
-    fn matches(&self, piece: &Chunk, keys: &BinaryArray, found: &RecordBatch, cx: &mut OpContext) -> Result<Vec<(u32, u32)>> {
-        let key_columns = self.upstream.desc.key.iter().take(self.node.keys.len()).map(|key| key.column);
-        let found_keys = self.upstream.codec.encode(&columns_of(found, key_columns), found.num_rows())?;
+    fn matches(
+        &self,
+        piece: &Chunk,
+        keys: &BinaryArray,
+        found: &RecordBatch,
+        cx: &mut OpContext,
+    ) -> Result<Vec<(u32, u32)>> {
+        let key_columns =
+            self.upstream.desc.key.iter().take(self.node.keys.len()).map(|key| key.column);
+        let found_keys =
+            self.upstream.codec.encode(&columns_of(found, key_columns), found.num_rows())?;
         let by_key = rows_by_key(&found_keys);
         let mut pairs = Vec::new();
-        for row in (0..piece.num_rows()).filter(|row| self.node.keys.iter().all(|key| piece.column(*key).is_valid(*row))) {
-            pairs.extend(by_key.get(keys.value(row)).into_iter().flatten().map(|other| (row as u32, *other)));
+        for row in (0..piece.num_rows())
+            .filter(|row| self.node.keys.iter().all(|key| piece.column(*key).is_valid(*row)))
+        {
+            pairs.extend(
+                by_key.get(keys.value(row)).into_iter().flatten().map(|other| (row as u32, *other)),
+            );
         }
         if let Some(residual) = &self.residual {
             let mut errors = Vec::new();
-            let (passes, batch) = residual.evaluate(self.paired(&residual.columns, piece, found, &pairs)?, pairs.len(), &mut errors)?;
+            let (passes, batch) = residual.evaluate(
+                self.paired(&residual.columns, piece, found, &pairs)?,
+                pairs.len(),
+                &mut errors,
+            )?;
             row_errors::record(cx, &residual.text, &Chunk::append_only(batch), &errors);
             pairs = passes.set_indices().map(|at| pairs[at]).collect();
         }
         if self.node.is_outer {
-            let lonely = (0..piece.num_rows() as u32).filter(|row| pairs.binary_search_by_key(row, |(own, _)| *own).is_err());
+            let lonely = (0..piece.num_rows() as u32)
+                .filter(|row| pairs.binary_search_by_key(row, |(own, _)| *own).is_err());
             pairs.extend(lonely.map(|row| (row, NIL)).collect::<Vec<_>>());
         }
         Ok(pairs)
     }
 
-    fn join(&mut self, piece: &Chunk, keys: &BinaryArray, found: &RecordBatch, cx: &mut OpContext) -> Result<()> {
+    fn join(
+        &mut self,
+        piece: &Chunk,
+        keys: &BinaryArray,
+        found: &RecordBatch,
+        cx: &mut OpContext,
+    ) -> Result<()> {
         let pairs = self.matches(piece, keys, found, cx)?;
         let weights = pairs.iter().map(|(row, _)| piece.weight(*row as usize)).collect();
         self.emit(self.paired(&self.node.output, piece, found, &pairs)?, weights)?;
-        let (Some(emitted), Some((identity, _))) = (&mut self.emitted, &self.node.emitted) else { return Ok(()) };
+        let (Some(emitted), Some((identity, _))) = (&mut self.emitted, &self.node.emitted) else {
+            return Ok(());
+        };
         let (mut stored, mut copies, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
         for of_row in pairs.chunk_by(|a, b| a.0 == b.0) {
             for _ in 0..piece.weight(of_row[0].0 as usize) {
@@ -179,27 +242,45 @@ impl TemporalJoin {
             }
         }
         let mut columns = self.paired(identity, piece, found, &stored)?;
-        columns.extend([vec![self.epoch; stored.len()], copies, numbers].map(|values| Arc::new(Int64Array::from(values)) as ArrayRef));
+        columns.extend(
+            [vec![self.epoch; stored.len()], copies, numbers]
+                .map(|values| Arc::new(Int64Array::from(values)) as ArrayRef),
+        );
         columns.extend(self.paired(&self.node.output, piece, found, &stored)?);
-        cx.writes.extend(self.emitted.as_ref().map_or(Ok(None), |emitted| emitted.table.write(columns, &vec![false; stored.len()]))?);
+        cx.writes.extend(self.emitted.as_ref().map_or(Ok(None), |emitted| {
+            emitted.table.write(columns, &vec![false; stored.len()])
+        })?);
         Ok(())
     }
 
-    fn retract(&mut self, piece: &Chunk, keys: &BinaryArray, stored: &RecordBatch, cx: &mut OpContext) -> Result<()> {
+    fn retract(
+        &mut self,
+        piece: &Chunk,
+        keys: &BinaryArray,
+        stored: &RecordBatch,
+        cx: &mut OpContext,
+    ) -> Result<()> {
         let Some(emitted) = &self.emitted else { return Ok(()) };
         let width = emitted.identities.desc.key.len();
-        let stored_keys = emitted.table.codec.encode(&stored.columns()[..width], stored.num_rows())?;
-        let (epochs, copies) = (integers(stored.column(width))?, integers(stored.column(width + 1))?);
+        let stored_keys =
+            emitted.table.codec.encode(&stored.columns()[..width], stored.num_rows())?;
+        let (epochs, copies) =
+            (integers(stored.column(width))?, integers(stored.column(width + 1))?);
         let copy = |row: &u32| (epochs.value(*row as usize), copies.value(*row as usize));
         let (mut by_key, mut gone) = (rows_by_key(&stored_keys), Vec::new());
         for row in 0..piece.num_rows() {
             let rows = by_key.remove(keys.value(row)).unwrap_or_default();
             let all: BTreeSet<(i64, i64)> = rows.iter().map(copy).collect();
-            let oldest_gone = all.iter().rev().take(piece.weight(row).unsigned_abs() as usize).next_back();
-            gone.extend(rows.into_iter().filter(|row| oldest_gone.is_some_and(|oldest| copy(row) >= *oldest)));
+            let oldest_gone =
+                all.iter().rev().take(piece.weight(row).unsigned_abs() as usize).next_back();
+            gone.extend(
+                rows.into_iter()
+                    .filter(|row| oldest_gone.is_some_and(|oldest| copy(row) >= *oldest)),
+            );
         }
         let gone = take_record_batch(stored, &UInt32Array::from(gone))?;
-        cx.writes.extend(emitted.table.write(gone.columns().to_vec(), &vec![true; gone.num_rows()])?);
+        cx.writes
+            .extend(emitted.table.write(gone.columns().to_vec(), &vec![true; gone.num_rows()])?);
         self.emit(gone.columns()[width + NUMBERS..].to_vec(), vec![-1; gone.num_rows()])
     }
 }
@@ -212,13 +293,22 @@ impl Operator for TemporalJoin {
 
     fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         if let Some((piece, keys, answer)) = self.requested.take() {
-            let found = concat_batches(&answer.first().map_or(self.upstream.desc.schema.clone(), RecordBatch::schema), &answer)?;
-            if piece.weight(0) < 0 { self.retract(&piece, &keys, &found, cx)? } else { self.join(&piece, &keys, &found, cx)? }
+            let found = concat_batches(
+                &answer.first().map_or(self.upstream.desc.schema.clone(), RecordBatch::schema),
+                &answer,
+            )?;
+            if piece.weight(0) < 0 {
+                self.retract(&piece, &keys, &found, cx)?
+            } else {
+                self.join(&piece, &keys, &found, cx)?
+            }
         }
         if let Some(chunk) = self.output.pop_front() {
             return Ok(OperatorStep::Emit(chunk));
         }
-        self.pieces.pop_front().map_or(Ok(OperatorStep::Done), |piece| Ok(OperatorStep::Need(vec![self.request_state(piece)?])))
+        self.pieces.pop_front().map_or(Ok(OperatorStep::Done), |piece| {
+            Ok(OperatorStep::Need(vec![self.request_state(piece)?]))
+        })
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
@@ -229,7 +319,10 @@ impl Operator for TemporalJoin {
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         self.epoch = barrier.epoch.0 as i64;
         // The rest of a large commit may change the table, or cancel these rows out. A higher watermark would make them late.
-        let before = std::mem::replace(&mut self.watermarks, cx.watermarks.iter().map(|watermark| watermark.low).collect());
+        let before = std::mem::replace(
+            &mut self.watermarks,
+            cx.watermarks.iter().map(|watermark| watermark.low).collect(),
+        );
         if barrier.kind == BarrierKind::Spill && before == self.watermarks && self.holds_input()? {
             return Ok(());
         }
@@ -239,12 +332,21 @@ impl Operator for TemporalJoin {
             return Ok(());
         };
         emitted.copies = 0;
-        let ConsolidatedChunk { rows, order, .. } =
-            ConsolidatedChunk::of(&emitted.identities, &row_errors::nullable(&self.node.schema), input)?;
+        let ConsolidatedChunk { rows, order, .. } = ConsolidatedChunk::of(
+            &emitted.identities,
+            &row_errors::nullable(&self.node.schema),
+            input,
+        )?;
         let (gone, new): (Vec<_>, Vec<_>) = order.into_iter().partition(|left| left.weight < 0);
         for piece in gone.chunks(OUTPUT_ROWS).chain(new.chunks(OUTPUT_ROWS)) {
-            let batch = take_record_batch(rows.batch(), &UInt32Array::from_iter_values(piece.iter().map(|left| left.row)))?;
-            self.pieces.push_back(Chunk::compacted(batch, piece.iter().map(|left| left.weight).collect())?);
+            let batch = take_record_batch(
+                rows.batch(),
+                &UInt32Array::from_iter_values(piece.iter().map(|left| left.row)),
+            )?;
+            self.pieces.push_back(Chunk::compacted(
+                batch,
+                piece.iter().map(|left| left.weight).collect(),
+            )?);
         }
         Ok(())
     }

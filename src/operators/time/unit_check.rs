@@ -25,13 +25,20 @@ pub(super) struct UnitCheck {
 
 /// Whether the first conversion among some steps is between the two kinds of types.
 fn converts(steps: &[TimeStep], from: fn(&DataType) -> bool, to: fn(&DataType) -> bool) -> bool {
-    let maps = steps.iter().filter_map(|step| if let TimeStep::Map(input, expr) = step { Some((input, &expr.data_type)) } else { None });
-    maps.clone().next().is_some_and(|(input, _)| from(input)) && maps.clone().next_back().is_some_and(|(_, output)| to(output))
+    let maps = steps.iter().filter_map(|step| {
+        if let TimeStep::Map(input, expr) = step { Some((input, &expr.data_type)) } else { None }
+    });
+    maps.clone().next().is_some_and(|(input, _)| from(input))
+        && maps.clone().next_back().is_some_and(|(_, output)| to(output))
 }
 
 impl UnitCheck {
     /// `None`: the column follows no other.
-    pub fn new(graph: &FragmentGraph, column: &LateColumn, data_type: &DataType) -> Result<Option<Self>> {
+    pub fn new(
+        graph: &FragmentGraph,
+        column: &LateColumn,
+        data_type: &DataType,
+    ) -> Result<Option<Self>> {
         if column.follows.is_empty() {
             return Ok(None);
         }
@@ -39,10 +46,16 @@ impl UnitCheck {
             ExpiryBound::Watermark(bound) => Some(bound),
             ExpiryBound::Age(_) => None,
         });
-        let terms = expiring.chain(graph.closing_bounds()).flat_map(|bound| &bound.0).filter(|term| match term.origin == column.origin {
-            true => converts(&term.steps, DataType::is_integer, DataType::is_temporal),
-            false => column.follows.contains(&term.origin) && converts(&term.steps, DataType::is_temporal, DataType::is_integer),
-        });
+        let terms =
+            expiring.chain(graph.closing_bounds()).flat_map(|bound| &bound.0).filter(|term| {
+                match term.origin == column.origin {
+                    true => converts(&term.steps, DataType::is_integer, DataType::is_temporal),
+                    false => {
+                        column.follows.contains(&term.origin)
+                            && converts(&term.steps, DataType::is_temporal, DataType::is_integer)
+                    }
+                }
+            });
         let conversions = CompiledBound::new(&TimeBound(terms.cloned().collect()))?;
         Ok(Some(UnitCheck { data_type: data_type.clone(), origin: column.origin, conversions }))
     }
@@ -54,14 +67,16 @@ impl UnitCheck {
             DataType::Date32 => Ok(time > MAX_DAYS),
             DataType::Int16 => Ok(time > i16::MAX.into()),
             DataType::Int32 => Ok(time > i32::MAX.into()),
-            DataType::Int64 if time > 0 => self.conversions.terms.iter().try_fold(false, |has_wrong_unit, term| {
-                let converted = apply(&term.steps, time)?;
-                Ok(has_wrong_unit
-                    || match term.plan.origin == self.origin {
-                        true => converted == UNKNOWN || converted > MAX_MICROS,
-                        false => time > LEAST_MICROS && (0..LEAST_MICROS).contains(&converted),
-                    })
-            }),
+            DataType::Int64 if time > 0 => {
+                self.conversions.terms.iter().try_fold(false, |has_wrong_unit, term| {
+                    let converted = apply(&term.steps, time)?;
+                    Ok(has_wrong_unit
+                        || match term.plan.origin == self.origin {
+                            true => converted == UNKNOWN || converted > MAX_MICROS,
+                            false => time > LEAST_MICROS && (0..LEAST_MICROS).contains(&converted),
+                        })
+                })
+            }
             _ => Ok(false),
         }
     }

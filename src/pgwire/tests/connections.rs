@@ -39,7 +39,9 @@ async fn a_client_that_leaves_ends_its_query() {
     running.query_ends().await;
     // Both connections are gone, so shutdown has nothing to wait for.
     running.stop.notify_one();
-    clock::timeout(Duration::from_secs(4), running.server.join()).await.expect("no connection is left");
+    clock::timeout(Duration::from_secs(4), running.server.join())
+        .await
+        .expect("no connection is left");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,5 +118,7 @@ async fn garbage_ends_the_connection_and_nothing_else() {
     let client = connect(running.server.address()).await;
     client.simple_query("rows 1").await.unwrap_or_else(|e| panic!("seed {seed}: {e}"));
     running.stop.notify_one();
-    clock::timeout(Duration::from_secs(4), running.server.join()).await.unwrap_or_else(|| panic!("seed {seed}: a connection hangs"));
+    clock::timeout(Duration::from_secs(4), running.server.join())
+        .await
+        .unwrap_or_else(|| panic!("seed {seed}: a connection hangs"));
 }

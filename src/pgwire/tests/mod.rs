@@ -8,7 +8,10 @@ use crate::session::{SessionFactory, StatementSignature, WireSession};
 use arrow::array::*;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_env::{clock, random, spawn};
-use eddyline_session::{CancelKey, CommandTag, CopyIn, CopyOptions, Notice, SessionOptions, StatementOutcome, TransactionStatus};
+use eddyline_session::{
+    CancelKey, CommandTag, CopyIn, CopyOptions, Notice, SessionOptions, StatementOutcome,
+    TransactionStatus,
+};
 use eddyline_types::sql_types::parse_name;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
 use futures::{SinkExt, StreamExt, TryStreamExt, stream};
@@ -70,13 +73,17 @@ impl SessionFactory for FakeSessionFactory {
 
     fn open(&self, options: SessionOptions) -> Result<FakeSession> {
         if options.database != "dev" {
-            return Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{}\" does not exist", options.database)));
+            return Err(Error::user(
+                SqlState::INVALID_CATALOG_NAME,
+                format!("database \"{}\" does not exist", options.database),
+            ));
         }
         self.0.opened.lock().push(options);
         let id = self.0.next.fetch_add(1, Ordering::Relaxed) + 1;
         let cancel = Arc::new(Notify::new());
         self.0.cancels.lock().insert(id, cancel.clone());
-        let reports = vec![("server_version", "15.0".to_owned()), ("client_encoding", "UTF8".to_owned())];
+        let reports =
+            vec![("server_version", "15.0".to_owned()), ("client_encoding", "UTF8".to_owned())];
         Ok(FakeSession {
             shared: self.0.clone(),
             id,
@@ -89,7 +96,8 @@ impl SessionFactory for FakeSessionFactory {
     }
 
     fn cancel(&self, key: CancelKey) {
-        if let Some(notify) = self.0.cancels.lock().get(&key.process_id).filter(|_| key.secret == 7) {
+        if let Some(notify) = self.0.cancels.lock().get(&key.process_id).filter(|_| key.secret == 7)
+        {
             notify.notify_one();
         }
     }
@@ -121,13 +129,19 @@ impl Drop for CountDrop {
 
 fn schema(types: &[&str]) -> SchemaRef {
     Arc::new(Schema::new(
-        types.iter().enumerate().map(|(i, t)| Field::new(format!("c{i}"), parse_name(t).unwrap(), true)).collect::<Vec<_>>(),
+        types
+            .iter()
+            .enumerate()
+            .map(|(i, t)| Field::new(format!("c{i}"), parse_name(t).unwrap(), true))
+            .collect::<Vec<_>>(),
     ))
 }
 
 fn numbered(from: usize, count: usize) -> RecordBatch {
     let ids = Int64Array::from_iter_values((from..from + count).map(|i| i as i64));
-    let names = StringArray::from_iter((from..from + count).map(|i| (i % 10 != 0).then(|| format!("name {i}"))));
+    let names = StringArray::from_iter(
+        (from..from + count).map(|i| (i % 10 != 0).then(|| format!("name {i}"))),
+    );
     RecordBatch::try_new(schema(&["int8", "text"]), vec![Arc::new(ids), Arc::new(names)]).unwrap()
 }
 
@@ -155,7 +169,8 @@ impl WireSession for FakeSession {
 
     fn parse(&self, sql: &str) -> Result<Vec<String>> {
         if sql.contains("syntax") {
-            return Err(Error::user(SqlState::SYNTAX_ERROR, "syntax error at or near \"syntax\"").with_position(3));
+            return Err(Error::user(SqlState::SYNTAX_ERROR, "syntax error at or near \"syntax\"")
+                .with_position(3));
         }
         Ok(sql.split(';').map(|s| s.trim().to_lowercase()).filter(|s| !s.is_empty()).collect())
     }
@@ -166,12 +181,18 @@ impl WireSession for FakeSession {
         Ok(())
     }
 
-    async fn prepare(&mut self, statement: &String, hints: &[Option<DataType>]) -> Result<Arc<FakePrepared>> {
+    async fn prepare(
+        &mut self,
+        statement: &String,
+        hints: &[Option<DataType>],
+    ) -> Result<Arc<FakePrepared>> {
         let words: Vec<String> = statement.split_whitespace().map(str::to_owned).collect();
         let echoed: Vec<&str> = words[1..].iter().map(String::as_str).collect();
         let (parameters, result) = match words[0].as_str() {
             "rows" => (vec![], Some(schema(&["int8", "text"]))),
-            "echo" => (echoed.iter().map(|t| parse_name(t).unwrap()).collect(), Some(schema(&echoed))),
+            "echo" => {
+                (echoed.iter().map(|t| parse_name(t).unwrap()).collect(), Some(schema(&echoed)))
+            }
             "hinted" => (hints.iter().map(|h| h.clone().unwrap_or(DataType::Utf8)).collect(), None),
             "fail" if words.len() > 1 => (vec![], Some(schema(&["int8", "text"]))),
             _ => (vec![], None),
@@ -179,7 +200,11 @@ impl WireSession for FakeSession {
         Ok(Arc::new(FakePrepared { words, parameters, result }))
     }
 
-    async fn execute(&mut self, prepared: &FakePrepared, parameters: &[ArrayRef]) -> Result<StatementOutcome> {
+    async fn execute(
+        &mut self,
+        prepared: &FakePrepared,
+        parameters: &[ArrayRef],
+    ) -> Result<StatementOutcome> {
         let count: usize = prepared.words.last().and_then(|w| w.parse().ok()).unwrap_or(0);
         let rows = move |shared: Arc<FakeEngineState>| {
             let guard = CountDrop(shared);
@@ -189,14 +214,25 @@ impl WireSession for FakeSession {
             }))
         };
         Ok(match prepared.words[0].as_str() {
-            "rows" => StatementOutcome::rows(CommandTag::Rows("SELECT"), schema(&["int8", "text"]), rows(self.shared.clone()).boxed()),
+            "rows" => StatementOutcome::rows(
+                CommandTag::Rows("SELECT"),
+                schema(&["int8", "text"]),
+                rows(self.shared.clone()).boxed(),
+            ),
             "echo" => {
                 let schema = prepared.result.clone().unwrap();
                 let batch = RecordBatch::try_new(schema.clone(), parameters.to_vec())?;
-                StatementOutcome::rows(CommandTag::Rows("SELECT"), schema, stream::iter([Ok(batch)]).boxed())
+                StatementOutcome::rows(
+                    CommandTag::Rows("SELECT"),
+                    schema,
+                    stream::iter([Ok(batch)]).boxed(),
+                )
             }
             "fail" if count > 0 => {
-                let failure = stream::iter([Err(Error::user(SqlState::DIVISION_BY_ZERO, "division by zero"))]);
+                let failure = stream::iter([Err(Error::user(
+                    SqlState::DIVISION_BY_ZERO,
+                    "division by zero",
+                ))]);
                 StatementOutcome::rows(
                     CommandTag::Rows("SELECT"),
                     schema(&["int8", "text"]),
@@ -254,8 +290,11 @@ impl WireSession for FakeSession {
                 outcome
             }
             "copyout" => {
-                let mut outcome =
-                    StatementOutcome::rows(CommandTag::Rows("COPY"), schema(&["int8", "text"]), rows(self.shared.clone()).boxed());
+                let mut outcome = StatementOutcome::rows(
+                    CommandTag::Rows("COPY"),
+                    schema(&["int8", "text"]),
+                    rows(self.shared.clone()).boxed(),
+                );
                 outcome.copy_out = Some(lines());
                 outcome
             }
@@ -305,14 +344,19 @@ impl RunningWireServer {
                 clock::sleep(Duration::from_millis(5)).await;
             }
         };
-        clock::timeout(Duration::from_secs(10), dropped).await.expect("the query ends with its client");
+        clock::timeout(Duration::from_secs(10), dropped)
+            .await
+            .expect("the query ends with its client");
     }
 }
 
 async fn start(fake: FakeSessionFactory) -> RunningWireServer {
     let stop = Arc::new(Notify::new());
     let stopped = stop.clone();
-    let server = serve_sessions("127.0.0.1:0", fake.clone(), async move { stopped.notified().await }).await.unwrap();
+    let server =
+        serve_sessions("127.0.0.1:0", fake.clone(), async move { stopped.notified().await })
+            .await
+            .unwrap();
     RunningWireServer { fake, server, stop }
 }
 
@@ -365,7 +409,10 @@ impl RawWireClient {
         while let Some((kind, body)) = self.message().await {
             kinds.push(kind);
             if kind == b'E' && code.is_none() {
-                code = body.split(|b| *b == 0).find_map(|f| f.strip_prefix(b"C")).map(|c| String::from_utf8(c.to_vec()).unwrap());
+                code = body
+                    .split(|b| *b == 0)
+                    .find_map(|f| f.strip_prefix(b"C"))
+                    .map(|c| String::from_utf8(c.to_vec()).unwrap());
             }
             if kind == b'Z' {
                 break;

@@ -200,11 +200,17 @@ pub enum CatalogChange {
         until_ms: u64,
     },
     /// Adds or updates an entry of `Catalog::failed_jobs`.
-    SetFailedJob(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] ObjectId, Arc<crate::backfill::FailedJob>),
+    SetFailedJob(
+        #[serde(serialize_with = "crate::codec::needs::<19, _, _>")] ObjectId,
+        Arc<crate::backfill::FailedJob>,
+    ),
     /// Frees the tables of replaced relations that no feed needs at this time, in Unix milliseconds.
     ExpirePredecessors(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] u64),
     /// Sets or clears entries of `Catalog::faults`.
-    SetFaults(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] Vec<(ObjectId, Option<crate::fault::RelationFault>)>),
+    SetFaults(
+        #[serde(serialize_with = "crate::codec::needs::<19, _, _>")]
+        Vec<(ObjectId, Option<crate::fault::RelationFault>)>,
+    ),
     /// SET SCHEMA, or ALTER SCHEMA .. RENAME.
     Relocate {
         /// The old and the new schema.

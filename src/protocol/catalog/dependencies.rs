@@ -27,7 +27,11 @@ impl BoundInput {
             id: input.id,
             schema: split_schema(&input.schema_name).1.to_owned(),
             name: input.function.as_ref().map_or(&input.name, |function| &function.name).clone(),
-            columns: visible.filter_map(|(position, column)| Some((column.name_for(reader)?.to_owned(), position))).collect(),
+            columns: visible
+                .filter_map(|(position, column)| {
+                    Some((column.name_for(reader)?.to_owned(), position))
+                })
+                .collect(),
         }
     }
 }
@@ -40,15 +44,21 @@ impl Catalog {
         }
         // A relation that is being created has no ID yet.
         let reader = Some(relation.id).filter(|id| id.0 > 0);
-        let inputs = relation.depends_on.iter().filter_map(|id| self.relations.get(id)).filter(|input| input.index.is_none());
+        let inputs = relation
+            .depends_on
+            .iter()
+            .filter_map(|id| self.relations.get(id))
+            .filter(|input| input.index.is_none());
         inputs.map(|input| BoundInput::of(input, reader)).collect()
     }
 
     /// Migrates to codec version 19.
     pub fn store_bound_inputs(&mut self) {
         let before = self.clone();
-        self.relations
-            .update_where(|relation| relation.query.is_some(), |relation| relation.inputs = before.inputs_of(relation).into_owned());
+        self.relations.update_where(
+            |relation| relation.query.is_some(),
+            |relation| relation.inputs = before.inputs_of(relation).into_owned(),
+        );
     }
 
     /// Relations and their transitive inputs.
@@ -56,7 +66,13 @@ impl Catalog {
         let mut found = BTreeSet::from_iter(roots.iter().copied());
         let mut open = roots.to_vec();
         while let Some(id) = open.pop() {
-            open.extend(self.relations.get(&id).into_iter().flat_map(|relation| &relation.depends_on).filter(|id| found.insert(**id)));
+            open.extend(
+                self.relations
+                    .get(&id)
+                    .into_iter()
+                    .flat_map(|relation| &relation.depends_on)
+                    .filter(|id| found.insert(**id)),
+            );
         }
         found
     }
@@ -70,7 +86,8 @@ impl Catalog {
                 open.extend(self.dependents(id).map(|dependent| dependent.id));
             }
         }
-        let inputs = |id: &ObjectId| self.relations.get(id).map_or(&[][..], |relation| &relation.depends_on);
+        let inputs =
+            |id: &ObjectId| self.relations.get(id).map_or(&[][..], |relation| &relation.depends_on);
         let mut order = Vec::new();
         while let Some(first) = found.pop_first() {
             let mut path = vec![first];

@@ -22,7 +22,9 @@ fn with_senders(graph: &FragmentGraph, fragment: FragmentId) -> BTreeSet<Fragmen
     let mut found = BTreeSet::from([fragment]);
     let mut open = vec![fragment];
     while let Some(to) = open.pop() {
-        for edge in graph.edges.iter().filter(|edge| edge.to == to && !matches!(edge.dispatch, Dispatch::Barriers | Dispatch::Watermarks)) {
+        for edge in graph.edges.iter().filter(|edge| {
+            edge.to == to && !matches!(edge.dispatch, Dispatch::Barriers | Dispatch::Watermarks)
+        }) {
             if let EdgeFrom::Fragment(from) = edge.from {
                 open.extend(found.insert(from).then_some(from));
             }
@@ -35,13 +37,23 @@ impl Catalog {
     /// The temporal joins of some relations.
     pub fn temporal_lookups(&self, relations: &[ObjectId]) -> Vec<TemporalLookup> {
         let mut lookups = Vec::new();
-        for (view, job) in relations.iter().filter_map(|id| self.relations.get(id).zip(self.jobs.get(&(*id).into()))) {
+        for (view, job) in relations
+            .iter()
+            .filter_map(|id| self.relations.get(id).zip(self.jobs.get(&(*id).into())))
+        {
             for fragment in &job.graph.fragments {
                 let FragmentHead::TemporalJoin(join) = &fragment.head else { continue };
                 let fragments = with_senders(&job.graph, fragment.id);
-                let is_input = |id: &ObjectId| self.output_of(*id).is_some_and(|output| fragments.contains(&output));
+                let is_input = |id: &ObjectId| {
+                    self.output_of(*id).is_some_and(|output| fragments.contains(&output))
+                };
                 let inputs = view.depends_on.iter().copied().filter(is_input).collect();
-                lookups.push(TemporalLookup { view: view.id, fragments, inputs, table: join.upstream });
+                lookups.push(TemporalLookup {
+                    view: view.id,
+                    fragments,
+                    inputs,
+                    table: join.upstream,
+                });
             }
         }
         lookups
@@ -50,17 +62,28 @@ impl Catalog {
     /// The order in which changed relations can pass, or a view that needs their changes in one epoch.
     pub fn lookup_order(&self, changed: &[ObjectId]) -> Result<Vec<ObjectId>, ObjectId> {
         let lookups = self.temporal_lookups(&self.with_dependents(changed.iter().copied()));
-        let feeds = |reached: &[ObjectId], lookup: &TemporalLookup| lookup.inputs.iter().any(|input| reached.contains(input));
-        let mut open: Vec<_> = changed.iter().map(|id| (*id, self.with_dependents([*id]))).collect();
+        let feeds = |reached: &[ObjectId], lookup: &TemporalLookup| {
+            lookup.inputs.iter().any(|input| reached.contains(input))
+        };
+        let mut open: Vec<_> =
+            changed.iter().map(|id| (*id, self.with_dependents([*id]))).collect();
         // A join holds a small input back until the commit ends.
-        let active = lookups.iter().filter(|lookup| open.iter().any(|(_, reached)| feeds(reached, lookup)));
+        let active =
+            lookups.iter().filter(|lookup| open.iter().any(|(_, reached)| feeds(reached, lookup)));
         let late = self.with_dependents(active.map(|lookup| lookup.view));
         let mut order = Vec::new();
         while let Some((_, first)) = open.first() {
-            let is_pending = |table: &ObjectId| late.contains(table) || open.iter().any(|(_, reached)| reached.contains(table));
-            let obstacle = |reached: &[ObjectId]| lookups.iter().find(|lookup| feeds(reached, lookup) && is_pending(&lookup.table));
+            let is_pending = |table: &ObjectId| {
+                late.contains(table) || open.iter().any(|(_, reached)| reached.contains(table))
+            };
+            let obstacle = |reached: &[ObjectId]| {
+                lookups.iter().find(|lookup| feeds(reached, lookup) && is_pending(&lookup.table))
+            };
             let next = match obstacle(first) {
-                Some(lookup) => open.iter().position(|(_, reached)| obstacle(reached).is_none()).ok_or(lookup.view)?,
+                Some(lookup) => open
+                    .iter()
+                    .position(|(_, reached)| obstacle(reached).is_none())
+                    .ok_or(lookup.view)?,
                 None => 0,
             };
             order.push(open.remove(next).0);

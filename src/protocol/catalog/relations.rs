@@ -70,7 +70,11 @@ impl RelationMap {
     }
 
     /// Changes the relations that pass.
-    pub fn update_where(&mut self, matches: impl Fn(&Relation) -> bool, mut update: impl FnMut(&mut Relation)) {
+    pub fn update_where(
+        &mut self,
+        matches: impl Fn(&Relation) -> bool,
+        mut update: impl FnMut(&mut Relation),
+    ) {
         for (id, _) in self.by_id.clone().iter().filter(|(_, relation)| matches(relation)) {
             self.get_mut(id).map(Arc::make_mut).into_iter().for_each(&mut update);
         }
@@ -78,15 +82,27 @@ impl RelationMap {
 
     /// The relations with a key, by ascending ID.
     pub(crate) fn with_key(&self, key: RelationKey) -> impl Iterator<Item = &Arc<Relation>> {
-        let mut ids: Vec<ObjectId> = self.index.range((key, ObjectId(0))..=(key, ObjectId(u32::MAX))).map(|(_, id)| *id).collect();
-        if let Some(id) = self.unindexed.filter(|id| self.by_id.get(id).is_some_and(|r| RelationKey::all_of(r).any(|own| own == key))) {
+        let mut ids: Vec<ObjectId> = self
+            .index
+            .range((key, ObjectId(0))..=(key, ObjectId(u32::MAX)))
+            .map(|(_, id)| *id)
+            .collect();
+        if let Some(id) = self.unindexed.filter(|id| {
+            self.by_id.get(id).is_some_and(|r| RelationKey::all_of(r).any(|own| own == key))
+        }) {
             ids.insert(ids.partition_point(|other| *other < id), id);
         }
         ids.into_iter().filter_map(|id| self.by_id.get(&id))
     }
 
     fn unindex(&mut self, id: ObjectId) {
-        let entries = |id: ObjectId| self.by_id.get(&id).into_iter().flat_map(|r| RelationKey::all_of(r)).map(move |key| (key, id));
+        let entries = |id: ObjectId| {
+            self.by_id
+                .get(&id)
+                .into_iter()
+                .flat_map(|r| RelationKey::all_of(r))
+                .map(move |key| (key, id))
+        };
         self.index.extend(self.unindexed.replace(id).into_iter().flat_map(entries));
         for entry in entries(id) {
             self.index.remove(&entry);
@@ -126,6 +142,7 @@ impl Serialize for RelationMap {
 
 impl<'de> Deserialize<'de> for RelationMap {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        std::collections::BTreeMap::<ObjectId, Arc<Relation>>::deserialize(deserializer).map(|map| map.into_iter().collect())
+        std::collections::BTreeMap::<ObjectId, Arc<Relation>>::deserialize(deserializer)
+            .map(|map| map.into_iter().collect())
     }
 }

@@ -75,8 +75,16 @@ const fn transport(name: &'static str) -> OptionDef {
 const PLAIN_URL: OptionType = Url(&[]);
 
 /// The parameters of an object store's URL that may be shown.
-const STORE_PARAMETERS: &[&str] =
-    &["region", "endpoint", "anonymous", "virtual_host_style", "role_arn", "kms_key_id", "account_name", "service_account"];
+const STORE_PARAMETERS: &[&str] = &[
+    "region",
+    "endpoint",
+    "anonymous",
+    "virtual_host_style",
+    "role_arn",
+    "kms_key_id",
+    "account_name",
+    "service_account",
+];
 
 const COMMON: &[OptionDef] = &[
     option("connector", Text),
@@ -367,11 +375,30 @@ const DATABASES: &[OptionDef] = &[
     address("port", Integer),
     address(
         "jdbc.url",
-        Url(&["user", "sslmode", "sslrootcert", "currentschema", "ssl", "usessl", "requiressl", "verifyservercertificate"]),
+        Url(&[
+            "user",
+            "sslmode",
+            "sslrootcert",
+            "currentschema",
+            "ssl",
+            "usessl",
+            "requiressl",
+            "verifyservercertificate",
+        ]),
     ),
     address(
         "mongodb.url",
-        Url(&["replicaset", "authsource", "authmechanism", "directconnection", "tls", "ssl", "appname", "retrywrites", "w"]),
+        Url(&[
+            "replicaset",
+            "authsource",
+            "authmechanism",
+            "directconnection",
+            "tls",
+            "ssl",
+            "appname",
+            "retrywrites",
+            "w",
+        ]),
     ),
     option("user", Text),
     option("username", Text),
@@ -429,8 +456,12 @@ const REDIS: &[OptionDef] = &[
     option("value_format", Text),
 ];
 
-const GENERATORS: &[OptionDef] =
-    &[option("datagen.", Integer), option("fields.", Text), option("nexmark.", Text), option("preload.", Text)];
+const GENERATORS: &[OptionDef] = &[
+    option("datagen.", Integer),
+    option("fields.", Text),
+    option("nexmark.", Text),
+    option("preload.", Text),
+];
 
 /// Of `openai_embedding()` and `openai_chat()`, besides `connection`, `user` and `timeout`.
 const MODELS: &[OptionDef] = &[
@@ -456,18 +487,33 @@ const MODELS: &[OptionDef] = &[
 /// All declarations.
 pub fn all() -> impl Iterator<Item = &'static OptionDef> {
     let streams = [KAFKA, KAFKA_CLIENT, KAFKA_CONSUMER, KAFKA_PRODUCER, AWS, BROKERS];
-    let others = [COMMON, ENCODINGS, FILES, ICEBERG, DATABASES, HTTP, REDIS, SEARCH_ENGINES, CLICKHOUSE, GENERATORS, MODELS];
+    let others = [
+        COMMON,
+        ENCODINGS,
+        FILES,
+        ICEBERG,
+        DATABASES,
+        HTTP,
+        REDIS,
+        SEARCH_ENGINES,
+        CLICKHOUSE,
+        GENERATORS,
+        MODELS,
+    ];
     others.into_iter().chain(streams).flatten()
 }
 
 /// The declaration of an option.
 pub fn find(name: &str) -> Option<&'static OptionDef> {
-    all().find(|option| option.name == name || option.name.ends_with('.') && name.starts_with(option.name))
+    all().find(|option| {
+        option.name == name || option.name.ends_with('.') && name.starts_with(option.name)
+    })
 }
 
 /// Where the credentials are in an option's value: ascending byte ranges. The name of a secret is none.
 pub fn credentials(name: &str, value: &str) -> Vec<std::ops::Range<usize>> {
-    let is_remote = || value.split_once("://").is_some_and(|(scheme, _)| !matches!(scheme, "fs" | "file"));
+    let is_remote =
+        || value.split_once("://").is_some_and(|(scheme, _)| !matches!(scheme, "fs" | "file"));
     match find(name).map(|option| option.value) {
         _ if value.is_empty() || secret_name(value).is_some() => Vec::new(),
         None | Some(Secret) => vec![0..value.len()],

@@ -6,14 +6,25 @@ use std::ops::Range;
 pub(super) fn credentials(url: &str, public: &[&str]) -> Vec<Range<usize>> {
     let query = query_start(url);
     let is_next = |at: &usize| {
-        let scheme = url[*at..].trim_start().trim_start_matches('"').split_once("://").map(|(scheme, _)| scheme);
-        scheme.is_some_and(|scheme| ["http", "https", "redis", "rediss", "nats", "tls"].contains(&scheme))
+        let scheme = url[*at..]
+            .trim_start()
+            .trim_start_matches('"')
+            .split_once("://")
+            .map(|(scheme, _)| scheme);
+        scheme.is_some_and(|scheme| {
+            ["http", "https", "redis", "rediss", "nats", "tls"].contains(&scheme)
+        })
     };
-    let commas = Vec::from_iter(url[..query].match_indices(',').map(|(at, _)| at + 1).filter(is_next));
+    let commas =
+        Vec::from_iter(url[..query].match_indices(',').map(|(at, _)| at + 1).filter(is_next));
     if !commas.is_empty() {
         let bounds = [&[0], &commas[..], &[url.len()]].concat();
         let of_item = |item: &[usize]| {
-            Vec::from_iter(credentials(&url[item[0]..item[1]], public).into_iter().map(|range| range.start + item[0]..range.end + item[0]))
+            Vec::from_iter(
+                credentials(&url[item[0]..item[1]], public)
+                    .into_iter()
+                    .map(|range| range.start + item[0]..range.end + item[0]),
+            )
         };
         return bounds.windows(2).flat_map(of_item).collect();
     }
@@ -46,9 +57,12 @@ fn query_start(url: &str) -> usize {
     let has_wildcards = ["s3:", "azblob:", "gcs:"].iter().any(|scheme| url.starts_with(scheme));
     let is_start = |(at, mark): &(usize, &str)| {
         let rest = &url[at + 1..];
-        let is_named = rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_-.".contains(c)).starts_with('=');
+        let is_named = rest
+            .trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_-.".contains(c))
+            .starts_with('=');
         let before = authority(&url[..*at]);
-        let has_password = before.split_once(':').is_some_and(|(_, after)| after.parse::<u16>().is_err());
+        let has_password =
+            before.split_once(':').is_some_and(|(_, after)| after.parse::<u16>().is_err());
         let is_past_host = before.contains('@') || before.contains('/') && rest.contains('=');
         let is_in_password = has_password && !is_past_host && rest.contains('@');
         !is_in_password && (is_named || *mark == "?" && !has_wildcards)

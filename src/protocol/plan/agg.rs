@@ -70,18 +70,32 @@ impl AggCall {
     /// Sums are exact: 128 bits for integers (as decimal(38,0)), 256 for decimals; float sums keep the compensation, count NaN and infinities apart and carry what is beyond the range.
     /// A call with a multiset has none. `None`: the function does not take the type.
     pub fn state_fields(&self, index: usize, argument: Option<&DataType>) -> Option<Vec<Field>> {
-        let field = |name: &str, data_type: DataType, nullable: bool| Field::new(format!("_{index}_{name}"), data_type, nullable);
+        let field = |name: &str, data_type: DataType, nullable: bool| {
+            Field::new(format!("_{index}_{name}"), data_type, nullable)
+        };
         let int = |name: &str| field(name, DataType::Int64, false);
         let sum = |argument: &DataType| match argument {
-            t if t.is_integer() => Some(vec![field("sum", DataType::Decimal128(38, 0), false), int("count")]),
+            t if t.is_integer() => {
+                Some(vec![field("sum", DataType::Decimal128(38, 0), false), int("count")])
+            }
             DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) => {
                 Some(vec![field("sum", DataType::Decimal256(76, *scale), false), int("count")])
             }
             DataType::Float32 | DataType::Float64 => {
                 let float = |name: &str| field(name, DataType::Float64, false);
-                Some(vec![float("sum"), float("rest"), int("nan"), int("inf"), int("neg_inf"), int("count"), int("carry")])
+                Some(vec![
+                    float("sum"),
+                    float("rest"),
+                    int("nan"),
+                    int("inf"),
+                    int("neg_inf"),
+                    int("count"),
+                    int("carry"),
+                ])
             }
-            t if eddyline_types::vector::is_vector(t) || *t == eddyline_types::sql_types::NUMERIC => {
+            t if eddyline_types::vector::is_vector(t)
+                || *t == eddyline_types::sql_types::NUMERIC =>
+            {
                 Some(vec![field("sums", DataType::Binary, false)])
             }
             _ => None,
@@ -95,7 +109,9 @@ impl AggCall {
                 _ => return None,
             },
             AggFunction::OrderedSet(_) => Vec::new(),
-            AggFunction::CoMoment(_) => vec![field("sums", DataType::Binary, false), int("count"), int("not_finite")],
+            AggFunction::CoMoment(_) => {
+                vec![field("sums", DataType::Binary, false), int("count"), int("not_finite")]
+            }
         };
         Some(if self.multiset.is_some() { Vec::new() } else { fields })
     }
@@ -148,8 +164,12 @@ impl AggFunction {
             AggFunction::BoolAnd => "bool_and",
             AggFunction::BoolOr => "bool_or",
             AggFunction::OrderedSet(OrderedSetCall { kind: OrderedSetKind::Mode, .. }) => "mode",
-            AggFunction::OrderedSet(OrderedSetCall { kind: OrderedSetKind::Discrete(_), .. }) => "percentile_disc",
-            AggFunction::OrderedSet(OrderedSetCall { kind: OrderedSetKind::Continuous(_), .. }) => "percentile_cont",
+            AggFunction::OrderedSet(OrderedSetCall {
+                kind: OrderedSetKind::Discrete(_), ..
+            }) => "percentile_disc",
+            AggFunction::OrderedSet(OrderedSetCall {
+                kind: OrderedSetKind::Continuous(_), ..
+            }) => "percentile_cont",
             AggFunction::CoMoment(_) => "regr_sxy",
         }
     }
@@ -163,8 +183,11 @@ impl AggFunction {
 impl AggNode {
     /// Its state tables, with what each is for.
     pub fn state_tables(&self) -> Vec<(&'static str, TableId)> {
-        let values: std::collections::BTreeSet<TableId> = self.calls.iter().filter_map(|c| c.multiset).collect();
-        std::iter::once(("state table", self.state)).chain(values.into_iter().map(|t| ("values table", t))).collect()
+        let values: std::collections::BTreeSet<TableId> =
+            self.calls.iter().filter_map(|c| c.multiset).collect();
+        std::iter::once(("state table", self.state))
+            .chain(values.into_iter().map(|t| ("values table", t)))
+            .collect()
     }
 }
 
@@ -175,12 +198,20 @@ impl OperatorDescription for AggNode {
 
     fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         visit(PlanIdMut::Table(&mut self.state));
-        self.calls.iter_mut().filter_map(|c| c.multiset.as_mut()).for_each(|t| visit(PlanIdMut::Table(t)));
+        self.calls
+            .iter_mut()
+            .filter_map(|c| c.multiset.as_mut())
+            .for_each(|t| visit(PlanIdMut::Table(t)));
     }
 
     fn state_text(&self) -> Option<String> {
-        let tables = Vec::from_iter(self.state_tables().iter().map(|(what, id)| format!("{what} {id}")));
-        Some(format!("{}{}", tables.join(", "), if self.append_only { "; append only" } else { "" }))
+        let tables =
+            Vec::from_iter(self.state_tables().iter().map(|(what, id)| format!("{what} {id}")));
+        Some(format!(
+            "{}{}",
+            tables.join(", "),
+            if self.append_only { "; append only" } else { "" }
+        ))
     }
 
     fn state_bound(&self) -> Option<&'static str> {

@@ -36,7 +36,10 @@ pub struct StoredResultsNode {
 impl StoredResultsNode {
     /// The first one ends the key.
     pub fn fields(routine: &Routine) -> [Field; 3] {
-        let (digest, rows) = (Field::new("_digest", DataType::FixedSizeBinary(16), false), Field::new("_rows", DataType::Int64, false));
+        let (digest, rows) = (
+            Field::new("_digest", DataType::FixedSizeBinary(16), false),
+            Field::new("_rows", DataType::Int64, false),
+        );
         [digest, rows, Field::new("_result", routine.result_type(), true)]
     }
 }
@@ -44,7 +47,8 @@ impl StoredResultsNode {
 impl FunctionCallNode {
     /// The key is the node's key, or `_slot` if rows may be on any shard; then `_epoch` and `_number`.
     pub fn backlog_fields() -> [Field; 4] {
-        ["_slot", "_epoch", "_number", "_weight"].map(|name| Field::new(name, DataType::Int64, false))
+        ["_slot", "_epoch", "_number", "_weight"]
+            .map(|name| Field::new(name, DataType::Int64, false))
     }
 }
 

@@ -1,6 +1,8 @@
 //! IDs in a fragment graph: the planner counts from 1, and meta replaces them with cluster-wide IDs.
 
-use super::{EdgeFrom, FragmentGraph, FragmentHead, OperatorDescription, OperatorKind, Parallelism};
+use super::{
+    EdgeFrom, FragmentGraph, FragmentHead, OperatorDescription, OperatorKind, Parallelism,
+};
 use eddyline_types::{EdgeId, FragmentId, JobId, ObjectId, OperatorId, TableId};
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +36,9 @@ impl FragmentHead {
                 visit(PlanIdMut::Table(offsets));
             }
             FragmentHead::Dml { relation } => visit(PlanIdMut::Relation(relation)),
-            FragmentHead::Receive { edges } => edges.iter_mut().for_each(|e| visit(PlanIdMut::Edge(e))),
+            FragmentHead::Receive { edges } => {
+                edges.iter_mut().for_each(|e| visit(PlanIdMut::Edge(e)))
+            }
             FragmentHead::Join(join) => join.ids_mut(visit),
             FragmentHead::Recursion(recursion) => recursion.ids_mut(visit),
             // `table` is the upstream's and has its final number already.
@@ -81,21 +85,36 @@ impl OperatorKind {
 impl FragmentGraph {
     /// Gives an altered table's new plan the IDs of the old one, so that it keeps its state. Returns `false` if the plans differ in
     /// structure; the graph must then be discarded.
-    pub fn take_over(&mut self, job: JobId, old: &FragmentGraph, output_of: impl Fn(ObjectId) -> Option<FragmentId>) -> bool {
-        let lengths = |graph: &FragmentGraph| graph.fragments.iter().map(|f| f.chain.len()).collect::<Vec<_>>();
+    pub fn take_over(
+        &mut self,
+        job: JobId,
+        old: &FragmentGraph,
+        output_of: impl Fn(ObjectId) -> Option<FragmentId>,
+    ) -> bool {
+        let lengths = |graph: &FragmentGraph| {
+            graph.fragments.iter().map(|f| f.chain.len()).collect::<Vec<_>>()
+        };
         self.adopt_ids(job, old, output_of) && lengths(self) == lengths(old)
     }
 
     /// The same for a plan that may have other stateless operators.
-    pub fn adopt_ids(&mut self, job: JobId, old: &FragmentGraph, output_of: impl Fn(ObjectId) -> Option<FragmentId>) -> bool {
-        let operators = old.fragments.iter().flat_map(|f| f.chain.iter().map(|n| n.id).chain([f.head_id]));
+    pub fn adopt_ids(
+        &mut self,
+        job: JobId,
+        old: &FragmentGraph,
+        output_of: impl Fn(ObjectId) -> Option<FragmentId>,
+    ) -> bool {
+        let operators =
+            old.fragments.iter().flat_map(|f| f.chain.iter().map(|n| n.id).chain([f.head_id]));
         let mut first = NextIds {
             fragment: old.fragments.iter().map(|f| f.id.0).min().unwrap_or(1),
             edge: old.edges.iter().map(|e| e.id.0).min().unwrap_or(1),
             operator: operators.map(|id| id.0).min().unwrap_or(1),
             table: old.tables.iter().map(|t| t.id.0).min().unwrap_or(1),
         };
-        self.renumber(job, &mut first, output_of) && self.parts() == old.parts() && self.output == old.output
+        self.renumber(job, &mut first, output_of)
+            && self.parts() == old.parts()
+            && self.output == old.output
     }
 
     /// Makes the operators that name an input name its replacement.
@@ -114,14 +133,20 @@ impl FragmentGraph {
     fn parts(&self) -> impl PartialEq + use<> {
         let fragments: Vec<_> = self.fragments.iter().map(|f| (f.id, f.head.name())).collect();
         let edges: Vec<_> = self.edges.iter().map(|e| (e.id, e.from, e.to)).collect();
-        let tables: Vec<_> = self.tables.iter().map(|t| (t.id, t.key.clone(), t.distribution)).collect();
+        let tables: Vec<_> =
+            self.tables.iter().map(|t| (t.id, t.key.clone(), t.distribution)).collect();
         (fragments, edges, tables)
     }
 
     /// Replaces local numbers (from 1) by `next.x + local - 1`, advances `next` past them, sets the job of every table,
     /// replaces relation 0 (which stands for the relation being created, whose number the planner cannot know) by the job's, and
     /// resolves `EdgeFrom::Relation` with `output_of`. Returns `false` if a relation is unknown (nothing is then to be used).
-    pub fn renumber(&mut self, job: JobId, next: &mut NextIds, output_of: impl Fn(ObjectId) -> Option<FragmentId>) -> bool {
+    pub fn renumber(
+        &mut self,
+        job: JobId,
+        next: &mut NextIds,
+        output_of: impl Fn(ObjectId) -> Option<FragmentId>,
+    ) -> bool {
         let base = *next;
         let fragment = |id: &mut FragmentId| id.0 += base.fragment - 1;
         let edge = |id: &mut EdgeId| id.0 += base.edge - 1;

@@ -91,14 +91,18 @@ impl IndexJoinNode {
     /// The table that it shares with another job.
     pub fn shared_table(&self) -> Option<TableId> {
         match self.table {
-            IndexJoinTable::Current(table) | IndexJoinTable::Backfilled { table, .. } => Some(table),
+            IndexJoinTable::Current(table) | IndexJoinTable::Backfilled { table, .. } => {
+                Some(table)
+            }
             IndexJoinTable::Private(_) => None,
         }
     }
 
     pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         self.edges.iter_mut().for_each(|edge| visit(PlanIdMut::Edge(edge)));
-        if let IndexJoinTable::Backfilled { progress: table, .. } | IndexJoinTable::Private(table) = &mut self.table {
+        if let IndexJoinTable::Backfilled { progress: table, .. } | IndexJoinTable::Private(table) =
+            &mut self.table
+        {
             visit(PlanIdMut::Table(table));
         }
     }

@@ -32,8 +32,9 @@ pub use recursion::{RecursionNode, RecursionStep, RecursionStepKind};
 pub use rows::{ExpandNode, UnnestNode};
 pub use sink::{SINK_POSITION, SinkLog, SinkMode, SinkNode, change};
 pub use time::{
-    AsOfNode, DerivedWatermark, DynamicFilterNode, EVENT_TIME_CODEC, EventTime, ExpiryBound, FilterBound, INGESTED_AT, LateColumn,
-    LateRowsNode, RetainedRows, StateExpiry, TemporalJoinNode, TimeBound, TimeStep, TimeTerm, WatermarkDef, WatermarkLabel, WatermarkNode,
+    AsOfNode, DerivedWatermark, DynamicFilterNode, EVENT_TIME_CODEC, EventTime, ExpiryBound,
+    FilterBound, INGESTED_AT, LateColumn, LateRowsNode, RetainedRows, StateExpiry,
+    TemporalJoinNode, TimeBound, TimeStep, TimeTerm, WatermarkDef, WatermarkLabel, WatermarkNode,
 };
 
 use crate::catalog::ConnectorSpec;
@@ -126,7 +127,13 @@ pub enum FragmentHead {
     /// A new job's reader of an existing table: snapshot first, then changes (the cursor rule; see `eddyline_operators::backfill`).
     /// `edge` is a `NoShuffle` edge from the upstream's output fragment; `table` is the upstream's table;
     /// `columns` are the columns of the upstream's table that are wanted, in order. `progress` has rows `(vnode int32 key, position binary, done bool)`.
-    Backfill { edge: EdgeId, upstream: ObjectId, table: TableId, columns: Vec<usize>, progress: TableId },
+    Backfill {
+        edge: EdgeId,
+        upstream: ObjectId,
+        table: TableId,
+        columns: Vec<usize>,
+        progress: TableId,
+    },
     /// A comparison with a scalar subquery; port 0 has the rows, port 1 the value.
     DynamicFilter(#[serde(serialize_with = "needs::<13, _, _>")] Box<DynamicFilterNode>),
     /// Lookups in another job's table.
@@ -316,7 +323,10 @@ impl FragmentGraph {
         self.fragments.iter().all(|f| {
             matches!(
                 f.head,
-                FragmentHead::Receive { .. } | FragmentHead::Join(_) | FragmentHead::Recursion(_) | FragmentHead::DynamicFilter(_)
+                FragmentHead::Receive { .. }
+                    | FragmentHead::Join(_)
+                    | FragmentHead::Recursion(_)
+                    | FragmentHead::DynamicFilter(_)
             )
         })
     }

@@ -33,7 +33,8 @@ impl VectorIndexNode {
 
     /// The first two are the key.
     pub fn entry_fields() -> Vec<Field> {
-        let numbers = ["vector_hash", "segment", "entry"].map(|name| required(name, DataType::Int64));
+        let numbers =
+            ["vector_hash", "segment", "entry"].map(|name| required(name, DataType::Int64));
         [required("key", DataType::Binary)].into_iter().chain(numbers).collect()
     }
 }
@@ -58,13 +59,22 @@ pub struct SegmentHead {
 impl SegmentHead {
     /// The first one is the key.
     pub fn fields() -> Vec<Field> {
-        ["segment", "pages", "stamp", "entries", "removed", "bytes"].map(|name| required(name, DataType::Int64)).into()
+        ["segment", "pages", "stamp", "entries", "removed", "bytes"]
+            .map(|name| required(name, DataType::Int64))
+            .into()
     }
 
     /// Heads as columns.
     pub fn columns(heads: &[SegmentHead]) -> Vec<ArrayRef> {
-        let values = |head: &SegmentHead| [head.segment, head.pages, head.stamp, head.entries, head.removed, head.bytes];
-        (0..6).map(|at| Arc::new(Int64Array::from_iter_values(heads.iter().map(|head| values(head)[at]))) as ArrayRef).collect()
+        let values = |head: &SegmentHead| {
+            [head.segment, head.pages, head.stamp, head.entries, head.removed, head.bytes]
+        };
+        (0..6)
+            .map(|at| {
+                Arc::new(Int64Array::from_iter_values(heads.iter().map(|head| values(head)[at])))
+                    as ArrayRef
+            })
+            .collect()
     }
 
     /// The inverse of [`SegmentHead::columns`].
@@ -107,7 +117,10 @@ pub struct EmbedNode {
     /// The changes that were emitted with NULL: [`EmbedNode::waiting_fields`].
     pub waiting: TableId,
     /// What the calls have used of their budget: [`EmbedNode::usage_fields`]. Every chat call has it, so that no earlier release reads its plan.
-    #[serde(deserialize_with = "since::<PROCEDURAL_FUNCTIONS, _, _>", serialize_with = "added_in::<PROCEDURAL_FUNCTIONS, _, _>")]
+    #[serde(
+        deserialize_with = "since::<PROCEDURAL_FUNCTIONS, _, _>",
+        serialize_with = "added_in::<PROCEDURAL_FUNCTIONS, _, _>"
+    )]
     pub usage: Option<TableId>,
 }
 
@@ -117,14 +130,21 @@ impl EmbedNode {
 
     /// The key is the SHA-256 of the text. A text that the endpoint has rejected is answered and has no result.
     pub fn content_fields(endpoint: &ConnectorSpec) -> Vec<Field> {
-        let (digest, rows) = (required("digest", DataType::Binary), required("rows", DataType::Int64));
-        let result = Field::new(if endpoint.chat_result().is_some() { "answer" } else { "vector" }, endpoint.model_result_type(), true);
+        let (digest, rows) =
+            (required("digest", DataType::Binary), required("rows", DataType::Int64));
+        let result = Field::new(
+            if endpoint.chat_result().is_some() { "answer" } else { "vector" },
+            endpoint.model_result_type(),
+            true,
+        );
         vec![digest, rows, required("is_answered", DataType::Boolean), result]
     }
 
     /// The first one is the key, and is 0.
     pub fn usage_fields() -> Vec<Field> {
-        ["id", "period_start_ms", "requests", "tokens"].map(|name| required(name, DataType::Int64)).into()
+        ["id", "period_start_ms", "requests", "tokens"]
+            .map(|name| required(name, DataType::Int64))
+            .into()
     }
 
     /// The first three are the key.
@@ -157,7 +177,9 @@ impl OperatorDescription for VectorIndexNode {
     }
 
     fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
-        [&mut self.pages, &mut self.entries].into_iter().for_each(|table| visit(PlanIdMut::Table(table)));
+        [&mut self.pages, &mut self.entries]
+            .into_iter()
+            .for_each(|table| visit(PlanIdMut::Table(table)));
     }
 }
 
@@ -167,11 +189,18 @@ impl OperatorDescription for EmbedNode {
     }
 
     fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
-        [&mut self.contents, &mut self.waiting].into_iter().chain(&mut self.usage).for_each(|table| visit(PlanIdMut::Table(table)));
+        [&mut self.contents, &mut self.waiting]
+            .into_iter()
+            .chain(&mut self.usage)
+            .for_each(|table| visit(PlanIdMut::Table(table)));
     }
 
     fn irrecoverable_state(&self) -> Option<&'static str> {
-        Some(if self.endpoint.chat_result().is_some() { "the answers of its chat model" } else { "its embeddings" })
+        Some(if self.endpoint.chat_result().is_some() {
+            "the answers of its chat model"
+        } else {
+            "its embeddings"
+        })
     }
 
     fn takes_retractions(&self) -> bool {
@@ -210,6 +239,12 @@ impl super::FragmentGraph {
     /// Its operator, if it is the job of an HNSW index.
     pub fn vector_index(&self) -> Option<&VectorIndexNode> {
         let mut nodes = self.fragments.iter().flat_map(|fragment| &fragment.chain);
-        nodes.find_map(|node| if let super::OperatorKind::VectorIndex(index) = &node.kind { Some(index.as_ref()) } else { None })
+        nodes.find_map(|node| {
+            if let super::OperatorKind::VectorIndex(index) = &node.kind {
+                Some(index.as_ref())
+            } else {
+                None
+            }
+        })
     }
 }

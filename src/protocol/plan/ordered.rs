@@ -98,11 +98,18 @@ impl OperatorDescription for TopNNode {
     }
 
     fn state_text(&self) -> Option<String> {
-        Some(format!("rows table {}{}", self.rows.state, if self.append_only { "; append only" } else { "" }))
+        Some(format!(
+            "rows table {}{}",
+            self.rows.state,
+            if self.append_only { "; append only" } else { "" }
+        ))
     }
 
     fn state_bound(&self) -> Option<&'static str> {
-        (self.append_only && self.rows.partition.is_empty() && self.limit.is_some() && self.rank == RankFunction::RowNumber)
+        (self.append_only
+            && self.rows.partition.is_empty()
+            && self.limit.is_some()
+            && self.rank == RankFunction::RowNumber)
             .then_some("bounded")
     }
 }

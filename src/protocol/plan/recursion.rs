@@ -49,7 +49,9 @@ impl RecursionNode {
     pub fn edges(&self) -> Vec<EdgeId> {
         let other = |step: &RecursionStep| match &step.kind {
             RecursionStepKind::Linear(_) => None,
-            RecursionStepKind::Join { join, port } => Some(if *port == 0 { join.right.edge } else { join.left.edge }),
+            RecursionStepKind::Join { join, port } => {
+                Some(if *port == 0 { join.right.edge } else { join.left.edge })
+            }
         };
         std::iter::once(self.first).chain(self.steps.iter().filter_map(other)).collect()
     }

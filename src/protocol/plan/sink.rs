@@ -70,8 +70,13 @@ impl SinkLog {
 
     /// Schema of the log of a sink with these columns.
     pub fn change_fields(columns: &Schema) -> Vec<Field> {
-        let own = [Field::new("_position", DataType::Int64, false), Field::new("_change", DataType::Int16, false)];
-        own.into_iter().chain(columns.fields().iter().map(|f| f.as_ref().clone().with_nullable(true))).collect()
+        let own = [
+            Field::new("_position", DataType::Int64, false),
+            Field::new("_change", DataType::Int16, false),
+        ];
+        own.into_iter()
+            .chain(columns.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)))
+            .collect()
     }
 
     /// The next position, the first one that is still in the log, and the epoch in which the sink began, which names it to its target.

@@ -264,24 +264,28 @@ pub struct AsOfNode {
 impl FragmentGraph {
     /// The bounds at which EMIT ON WINDOW CLOSE releases rows.
     pub fn closing_bounds(&self) -> impl Iterator<Item = &TimeBound> {
-        self.fragments.iter().flat_map(|fragment| &fragment.chain).filter_map(|node| match &node.kind {
-            OperatorKind::HashAgg(agg) => agg.closes.as_ref().map(|(_, bound)| bound),
-            OperatorKind::DynamicFilter(filter) => {
-                if let FilterBound::Watermark(bound) = &filter.bound {
-                    Some(bound)
-                } else {
-                    None
+        self.fragments.iter().flat_map(|fragment| &fragment.chain).filter_map(|node| {
+            match &node.kind {
+                OperatorKind::HashAgg(agg) => agg.closes.as_ref().map(|(_, bound)| bound),
+                OperatorKind::DynamicFilter(filter) => {
+                    if let FilterBound::Watermark(bound) = &filter.bound {
+                        Some(bound)
+                    } else {
+                        None
+                    }
                 }
+                _ => None,
             }
-            _ => None,
         })
     }
 
     /// The WATERMARK clause behind an origin, unless that is another job's watermark.
     pub fn watermark_def(&self, origin: u32) -> Option<&WatermarkDef> {
-        self.fragments.iter().flat_map(|fragment| &fragment.chain).find_map(|node| match &node.kind {
-            OperatorKind::Watermark(node) if node.origin == origin => Some(&node.def),
-            _ => None,
+        self.fragments.iter().flat_map(|fragment| &fragment.chain).find_map(|node| {
+            match &node.kind {
+                OperatorKind::Watermark(node) if node.origin == origin => Some(&node.def),
+                _ => None,
+            }
         })
     }
 }
@@ -296,17 +300,34 @@ impl WatermarkDef {
 impl Catalog {
     /// Copies the watermark options of a source into the plans that read it.
     pub fn propagate_watermark(&mut self, source: ObjectId) {
-        let source = self.relations.get(&source).filter(|relation| relation.kind == RelationKind::Source);
-        let Some((source, def)) = source.and_then(|source| Some((source.id, source.time.watermark.as_ref()?))) else { return };
-        let is_outdated =
-            |kind: &OperatorKind| matches!(kind, OperatorKind::Watermark(node) if node.relation == source && node.def != *def);
-        let has_outdated =
-            |job: &Arc<crate::Job>| job.graph.fragments.iter().flat_map(|fragment| &fragment.chain).any(|node| is_outdated(&node.kind));
+        let source =
+            self.relations.get(&source).filter(|relation| relation.kind == RelationKind::Source);
+        let Some((source, def)) =
+            source.and_then(|source| Some((source.id, source.time.watermark.as_ref()?)))
+        else {
+            return;
+        };
+        let is_outdated = |kind: &OperatorKind| matches!(kind, OperatorKind::Watermark(node) if node.relation == source && node.def != *def);
+        let has_outdated = |job: &Arc<crate::Job>| {
+            job.graph
+                .fragments
+                .iter()
+                .flat_map(|fragment| &fragment.chain)
+                .any(|node| is_outdated(&node.kind))
+        };
         self.jobs.update_where(has_outdated, |job| {
-            for node in Arc::make_mut(&mut Arc::make_mut(job).graph).fragments.iter_mut().flat_map(|fragment| &mut fragment.chain) {
+            for node in Arc::make_mut(&mut Arc::make_mut(job).graph)
+                .fragments
+                .iter_mut()
+                .flat_map(|fragment| &mut fragment.chain)
+            {
                 match &mut node.kind {
-                    OperatorKind::Watermark(node) if node.relation == source => node.def = def.clone(),
-                    OperatorKind::LateRows(node) if node.relation == source => node.advances_after_micros = def.advances_after_micros(),
+                    OperatorKind::Watermark(node) if node.relation == source => {
+                        node.def = def.clone()
+                    }
+                    OperatorKind::LateRows(node) if node.relation == source => {
+                        node.advances_after_micros = def.advances_after_micros()
+                    }
                     _ => {}
                 }
             }
@@ -377,7 +398,9 @@ impl OperatorDescription for Vec<DerivedWatermark> {
     }
 
     fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
-        self.iter_mut().flat_map(|derived| &mut derived.label).for_each(|label| visit(PlanIdMut::Relation(&mut label.relation)));
+        self.iter_mut()
+            .flat_map(|derived| &mut derived.label)
+            .for_each(|label| visit(PlanIdMut::Relation(&mut label.relation)));
     }
 
     fn takes_retractions(&self) -> bool {
@@ -387,7 +410,11 @@ impl OperatorDescription for Vec<DerivedWatermark> {
 
 impl OperatorDescription for DynamicFilterNode {
     fn name(&self) -> &'static str {
-        if matches!(self.bound, FilterBound::Watermark(_)) { "EmitOnClose" } else { "DynamicFilter" }
+        if matches!(self.bound, FilterBound::Watermark(_)) {
+            "EmitOnClose"
+        } else {
+            "DynamicFilter"
+        }
     }
 
     fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
@@ -399,7 +426,11 @@ impl OperatorDescription for DynamicFilterNode {
     }
 
     fn state_bound(&self) -> Option<&'static str> {
-        Some(if matches!(self.bound, FilterBound::Clock(_)) { "bounded by the clock" } else { "bounded by the watermark" })
+        Some(if matches!(self.bound, FilterBound::Clock(_)) {
+            "bounded by the clock"
+        } else {
+            "bounded by the watermark"
+        })
     }
 }
 

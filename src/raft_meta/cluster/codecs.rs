@@ -7,7 +7,10 @@ use eddyline_types::{Error, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-const _: () = assert!(codec::VERSION == eddyline_rpc::CODEC_VERSION, "the handshake must announce the codec's version");
+const _: () = assert!(
+    codec::VERSION == eddyline_rpc::CODEC_VERSION,
+    "the handshake must announce the codec's version"
+);
 
 /// The codec version of each node's latest handshake with this member. Every node connects to the leader.
 #[derive(Default)]
@@ -19,7 +22,10 @@ impl NodeCodecs {
         let (node, version) = (other.node, other.common_codec());
         self.0.lock().insert(node, version);
         if version < state.codec {
-            let message = format!("node {node} reads codec version {version}, and the cluster uses {}: upgrade the node", state.codec);
+            let message = format!(
+                "node {node} reads codec version {version}, and the cluster uses {}: upgrade the node",
+                state.codec
+            );
             return Err(Error::unavailable(message));
         }
         Ok(())
@@ -28,7 +34,8 @@ impl NodeCodecs {
     /// Whether this release's version is not enabled yet, and can be.
     pub(super) fn can_enable(&self, state: &MetaState) -> bool {
         let known = self.0.lock();
-        state.codec < codec::VERSION && state.nodes.keys().all(|node| known.get(&node.0.into()) == Some(&codec::VERSION))
+        state.codec < codec::VERSION
+            && state.nodes.keys().all(|node| known.get(&node.0.into()) == Some(&codec::VERSION))
     }
 }
 
@@ -48,7 +55,10 @@ mod tests {
             started_ms: 0,
             is_drained: false,
         };
-        let mut state = MetaState { nodes: [(NodeId(1), info.clone()), (NodeId(2), info)].into(), ..MetaState::default() };
+        let mut state = MetaState {
+            nodes: [(NodeId(1), info.clone()), (NodeId(2), info)].into(),
+            ..MetaState::default()
+        };
         let (codecs, mut old) = (NodeCodecs::default(), Hello::new("c", 2));
         old.codec = None;
         codecs.admit(&Hello::new("c", 1), &state).unwrap();

@@ -108,7 +108,11 @@ impl ShardExecutor for RemoteExecutor {
 }
 
 /// The leader's side of the stream.
-pub(crate) async fn serve(nodes: &mpsc::UnboundedSender<NodeEvent>, node: NodeId, stream: &mut RpcStream) -> Result<()> {
+pub(crate) async fn serve(
+    nodes: &mpsc::UnboundedSender<NodeEvent>,
+    node: NodeId,
+    stream: &mut RpcStream,
+) -> Result<()> {
     let (sending, mut receiving) = stream.split();
     // An empty message confirms that this node is the leader.
     sending.send(Bytes::new(), SEND_TIMEOUT).await?;
@@ -127,7 +131,9 @@ pub(crate) async fn serve(nodes: &mpsc::UnboundedSender<NodeEvent>, node: NodeId
     let listen = async {
         while let Some(said) = next(&mut receiving).await? {
             match said {
-                ControlResponse::Event(event) => nodes.send(NodeEvent::Reported { node, event }).map_err(|_| deposed())?,
+                ControlResponse::Event(event) => {
+                    nodes.send(NodeEvent::Reported { node, event }).map_err(|_| deposed())?
+                }
                 ControlResponse::Done { id, error } => {
                     if let Some(answer) = answers.lock().waiting.remove(&id) {
                         let _ = answer.send(error.map_or(Ok(()), Err));
@@ -171,7 +177,9 @@ async fn session(
     tasks: &mut ShardTasks,
     events: &mut mpsc::UnboundedReceiver<ExecutorEvent>,
 ) -> Result<()> {
-    let mut stream = leader.open(method::CONTROL_STREAM, codec::encode(&node)?.into(), FIND_LEADER_TIMEOUT).await?;
+    let mut stream = leader
+        .open(method::CONTROL_STREAM, codec::encode(&node)?.into(), FIND_LEADER_TIMEOUT)
+        .await?;
     tracing::info!(%node, "connected to the meta leader");
     let codec_version = stream.codec;
     let (sending, mut receiving) = stream.split();
@@ -184,7 +192,9 @@ async fn session(
         while let Some(order) = next(&mut receiving).await? {
             match order {
                 ControlRequest::Build { id, build } => tasks.build(build, respond(id)),
-                ControlRequest::Inject { attempt, jobs, barrier } => tasks.executor.inject(attempt, jobs.into(), barrier),
+                ControlRequest::Inject { attempt, jobs, barrier } => {
+                    tasks.executor.inject(attempt, jobs.into(), barrier)
+                }
                 ControlRequest::CancelJobs { jobs } => tasks.executor.cancel_jobs(&jobs),
                 ControlRequest::Reset { id, jobs } => tasks.reset(jobs, respond(id)),
             }

@@ -57,15 +57,24 @@ pub(crate) async fn serve(
         loop {
             if sent.is_none() {
                 let now = state.borrow().clone();
-                sending.send_long(&[&codec::encode(&StateFeedMessage::State(now.encode()?))?], SEND_TIMEOUT).await?;
+                sending
+                    .send_long(
+                        &[&codec::encode(&StateFeedMessage::State(now.encode()?))?],
+                        SEND_TIMEOUT,
+                    )
+                    .await?;
                 sent = Some(now.commands);
             }
             match clock::timeout(RETRY_DELAY, applied.recv()).await {
                 None if is_current() => {}
                 None => return Err(Error::unavailable("this meta node has no leader")),
-                Some(Ok(next)) if sent.is_some_and(|sent| next.number <= sent) && next.bytes.is_some() => {}
-                Some(Ok(AppliedCommand { number, term, bytes: Some(bytes) })) if sent == Some(number - 1) => {
-                    let message = codec::encode(&StateFeedMessage::Command { term, bytes: bytes.to_vec() })?;
+                Some(Ok(next))
+                    if sent.is_some_and(|sent| next.number <= sent) && next.bytes.is_some() => {}
+                Some(Ok(AppliedCommand { number, term, bytes: Some(bytes) }))
+                    if sent == Some(number - 1) =>
+                {
+                    let message =
+                        codec::encode(&StateFeedMessage::Command { term, bytes: bytes.to_vec() })?;
                     sending.send_long(&[&message], SEND_TIMEOUT).await?;
                     sent = Some(number);
                 }
@@ -109,7 +118,9 @@ async fn receive(stream: &mut RpcStream, state: &watch::Sender<Arc<MetaState>>) 
                 before.apply(&MetaCommand::decode(&bytes)?, term);
                 before
             }
-            (StateFeedMessage::Command { .. }, None) => return Err(Error::internal("a member sent a command before the state")),
+            (StateFeedMessage::Command { .. }, None) => {
+                return Err(Error::internal("a member sent a command before the state"));
+            }
         };
         // This member may lag behind the previous one: never move the state backwards.
         state.send_if_modified(|seen| {

@@ -31,7 +31,9 @@ pub(crate) struct ClientOnlyHandler;
 
 impl RpcHandler for ClientOnlyHandler {
     fn call(&self, method: u32, _payload: Bytes) -> BoxFuture<'_, Result<Bytes>> {
-        Box::pin(async move { Err(Error::internal(format!("method {method} is not served over this connection"))) })
+        Box::pin(async move {
+            Err(Error::internal(format!("method {method} is not served over this connection")))
+        })
     }
 }
 
@@ -68,7 +70,9 @@ impl LeaderClient {
     }
 
     fn set_leader(&self, address: String) {
-        let is_new = self.announced.send_if_modified(|announced| announced.replace(address.clone()).is_none_or(|before| before != address));
+        let is_new = self.announced.send_if_modified(|announced| {
+            announced.replace(address.clone()).is_none_or(|before| before != address)
+        });
         if is_new {
             *self.last.lock() = Some(address);
         }
@@ -93,7 +97,10 @@ impl LeaderClient {
 
     fn peer(&self, address: &str) -> RpcPeer {
         let mut peers = self.peers.lock();
-        peers.entry(address.to_owned()).or_insert_with(|| RpcPeer::new(address, self.own.clone(), Arc::new(ClientOnlyHandler))).clone()
+        peers
+            .entry(address.to_owned())
+            .or_insert_with(|| RpcPeer::new(address, self.own.clone(), Arc::new(ClientOnlyHandler)))
+            .clone()
     }
 
     /// Members to be tried, the last leader first.
@@ -110,12 +117,18 @@ impl LeaderClient {
 
     /// Runs `attempt` against members until it returns `Some` or `wait` has passed.
     /// A change of leader ends the attempt: it is retried if `again`, and otherwise has an unknown outcome.
-    async fn with_leader<T, F>(&self, wait: Duration, again: bool, attempt: impl Fn(RpcConnection) -> F) -> Result<T>
+    async fn with_leader<T, F>(
+        &self,
+        wait: Duration,
+        again: bool,
+        attempt: impl Fn(RpcConnection) -> F,
+    ) -> Result<T>
     where
         F: Future<Output = Option<Result<T>>>,
     {
         let deadline = clock::now() + wait;
-        let (mut round, mut last_error) = (0, Error::unavailable("no member of the meta group was found"));
+        let (mut round, mut last_error) =
+            (0, Error::unavailable("no member of the meta group was found"));
         loop {
             for address in self.order(round) {
                 let (peer, mut has_moved) = (self.peer(&address), false);
@@ -166,7 +179,11 @@ impl LeaderClient {
 
     /// Sends a request; a `wait` of `None` is unlimited. If the connection or leader is lost, an idempotent request is retried, and any
     /// other fails with an unknown outcome.
-    pub fn ask(&self, ask: MetaRequest, wait: Option<Duration>) -> BoxFuture<'_, Result<(MetaResponse, u64)>> {
+    pub fn ask(
+        &self,
+        ask: MetaRequest,
+        wait: Option<Duration>,
+    ) -> BoxFuture<'_, Result<(MetaResponse, u64)>> {
         Box::pin(async move {
             let payload = Bytes::from(codec::encode(&ask)?);
             let wait = wait.unwrap_or(NO_TIMEOUT);
@@ -182,7 +199,9 @@ impl LeaderClient {
                             *self.last.lock() = error.detail().map(str::to_owned);
                             None
                         }
-                        Err(error) if error.sqlstate() == INTERRUPTED || connection.ended().is_some() => {
+                        Err(error)
+                            if error.sqlstate() == INTERRUPTED || connection.ended().is_some() =>
+                        {
                             (!repeatable).then(|| Err(outcome_unknown()))
                         }
                         Err(error) => Some(Err(error)),
@@ -211,14 +230,18 @@ impl LeaderClient {
     /// Opens a stream to any member, preferably another one each round. One that accepts connections but is frozen delays it only briefly.
     pub async fn open_any(&self, method: u32, opening: Bytes, round: usize) -> Result<RpcStream> {
         let mut members = self.members.lock().clone();
-        let first = round.checked_rem(members.len()).ok_or_else(|| Error::internal("no meta node is known"))?;
+        let first = round
+            .checked_rem(members.len())
+            .ok_or_else(|| Error::internal("no meta node is known"))?;
         members.rotate_left(first);
         let attempts = members.into_iter().zip(0..).map(|(address, position)| {
             let peer = self.peer(&address);
             Box::pin(async move {
                 clock::sleep(CONNECT_STAGGER * position).await;
                 let connection = clock::timeout(PROBE_TIMEOUT, peer.connection()).await;
-                connection.unwrap_or_else(|| Err(Error::unavailable(format!("{address} does not answer"))))
+                connection.unwrap_or_else(|| {
+                    Err(Error::unavailable(format!("{address} does not answer")))
+                })
             })
         });
         let connection = futures::future::select_ok(attempts).await?.0;
@@ -227,10 +250,15 @@ impl LeaderClient {
 }
 
 /// Keeps the client's members and leader in sync with the replicated state.
-pub(crate) async fn follow_state(mut state: watch::Receiver<Arc<MetaState>>, leader: Arc<LeaderClient>) {
+pub(crate) async fn follow_state(
+    mut state: watch::Receiver<Arc<MetaState>>,
+    leader: Arc<LeaderClient>,
+) {
     loop {
         let now = state.borrow_and_update().clone();
-        leader.add_members(now.nodes.values().filter(|n| n.has_role(NodeRole::Meta)).map(|n| n.address.clone()));
+        leader.add_members(
+            now.nodes.values().filter(|n| n.has_role(NodeRole::Meta)).map(|n| n.address.clone()),
+        );
         if let Some(node) = now.nodes.get(&now.leader) {
             leader.set_leader(node.address.clone());
         }
@@ -242,5 +270,6 @@ pub(crate) async fn follow_state(mut state: watch::Receiver<Arc<MetaState>>, lea
 
 fn outcome_unknown() -> Error {
     let message = "the meta leader was lost before it answered: it is not known whether the statement took effect";
-    Error::new(ErrorKind::Unavailable, SqlState("08007"), message).with_hint("Check whether it took effect before retrying.")
+    Error::new(ErrorKind::Unavailable, SqlState("08007"), message)
+        .with_hint("Check whether it took effect before retrying.")
 }

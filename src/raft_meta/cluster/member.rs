@@ -43,7 +43,12 @@ pub struct MetaMember {
 impl MetaMember {
     /// Starts the member, which runs until the process exits.
     pub(crate) fn start(raft: Arc<RaftNode>, config: CoordinatorConfig) -> Arc<Self> {
-        let member = Arc::new(MetaMember { raft, config, leader_state: watch::channel(None).0, codecs: NodeCodecs::default() });
+        let member = Arc::new(MetaMember {
+            raft,
+            config,
+            leader_state: watch::channel(None).0,
+            codecs: NodeCodecs::default(),
+        });
         spawn::task("member", member.clone().lead_when_elected());
         member
     }
@@ -106,8 +111,18 @@ impl MetaMember {
         loop {
             let state = self.raft.state().borrow().clone();
             if self.codecs.can_enable(&state) {
-                match self.raft.write(&MetaCommand { term, changes: vec![MetaChange::EnableCodec(codec::VERSION)] }).await {
-                    Ok(_) => tracing::info!(version = codec::VERSION, "all nodes read this codec version; it is enabled"),
+                match self
+                    .raft
+                    .write(&MetaCommand {
+                        term,
+                        changes: vec![MetaChange::EnableCodec(codec::VERSION)],
+                    })
+                    .await
+                {
+                    Ok(_) => tracing::info!(
+                        version = codec::VERSION,
+                        "all nodes read this codec version; it is enabled"
+                    ),
                     Err(error) => tracing::info!(%error, "the codec version is not enabled yet"),
                 }
             }
@@ -117,7 +132,8 @@ impl MetaMember {
 
     fn leader_state(&self) -> Result<LeaderState> {
         self.leader_state.borrow().clone().ok_or_else(|| {
-            let error = Error::new(ErrorKind::Unavailable, NOT_LEADER, "this node is not the meta leader");
+            let error =
+                Error::new(ErrorKind::Unavailable, NOT_LEADER, "this node is not the meta leader");
             match self.raft.leader_address() {
                 Some(address) => error.with_detail(address),
                 None => error,
@@ -134,7 +150,11 @@ impl MetaMember {
             return Ok((MetaResponse::Plain(MetaReply::Done), self.raft.state().borrow().commands));
         }
         let (answer, receiver) = oneshot::channel();
-        leader_state.requests.send(QueuedMetaRequest { ask, answer }).await.map_err(|_| interrupted())?;
+        leader_state
+            .requests
+            .send(QueuedMetaRequest { ask, answer })
+            .await
+            .map_err(|_| interrupted())?;
         let answer = receiver.await.map_err(|_| interrupted())??;
         let commands = self.raft.state().borrow().commands;
         simulation::fault_point("meta.reply").await.map_err(|_| interrupted())?;
@@ -152,8 +172,12 @@ async fn reconcile_members(raft: &RaftNode) {
     loop {
         clock::sleep(MEMBERS_INTERVAL).await;
         let state = raft.state().borrow().clone();
-        let wanted: BTreeMap<u64, String> =
-            state.nodes.iter().filter(|(_, n)| n.has_role(NodeRole::Meta)).map(|(id, n)| (u64::from(id.0), n.address.clone())).collect();
+        let wanted: BTreeMap<u64, String> = state
+            .nodes
+            .iter()
+            .filter(|(_, n)| n.has_role(NodeRole::Meta))
+            .map(|(id, n)| (u64::from(id.0), n.address.clone()))
+            .collect();
         if let Err(error) = raft.reconcile_members(&wanted).await {
             tracing::warn!(%error, "could not change meta group membership");
         }
@@ -189,13 +213,20 @@ impl RpcHandler for MemberService {
     fn call(&self, method: u32, payload: Bytes) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(async move {
             match method {
-                method::REQUEST => Ok(codec::encode(&self.member.ask(codec::decode(&payload)?).await?)?.into()),
+                method::REQUEST => {
+                    Ok(codec::encode(&self.member.ask(codec::decode(&payload)?).await?)?.into())
+                }
                 _ => self.raft.call(method, payload).await,
             }
         })
     }
 
-    fn stream<'a>(&'a self, method: u32, opening: Bytes, stream: &'a mut RpcStream) -> BoxFuture<'a, Result<()>> {
+    fn stream<'a>(
+        &'a self,
+        method: u32,
+        opening: Bytes,
+        stream: &'a mut RpcStream,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             match method {
                 method::FEED => {

@@ -40,7 +40,12 @@ impl AlterOp {
 }
 
 impl BarrierCoordinator {
-    pub(super) fn start_alter(&mut self, ticket: ReplyTicket, job: JobId, change: Box<CatalogChange>) {
+    pub(super) fn start_alter(
+        &mut self,
+        ticket: ReplyTicket,
+        job: JobId,
+        change: Box<CatalogChange>,
+    ) {
         self.enter_alter(Some(ticket), job, Some(change));
     }
 
@@ -55,11 +60,17 @@ impl BarrierCoordinator {
         self.alters.values().any(|a| a.ticket.is_none())
     }
 
-    fn enter_alter(&mut self, ticket: Option<ReplyTicket>, job: JobId, change: Option<Box<CatalogChange>>) {
+    fn enter_alter(
+        &mut self,
+        ticket: Option<ReplyTicket>,
+        job: JobId,
+        change: Option<Box<CatalogChange>>,
+    ) {
         let op = self.next_op;
         self.next_op += 1;
         let deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
-        self.alters.insert(op, AlterOp { ticket, job, change, state: AlterState::Waiting, deadline_us });
+        self.alters
+            .insert(op, AlterOp { ticket, job, change, state: AlterState::Waiting, deadline_us });
     }
 
     pub(super) fn alter_deadline_us(&self) -> Option<u64> {
@@ -99,21 +110,33 @@ impl BarrierCoordinator {
         let alter = self.alters.get(&op)?;
         let is_late = alter.deadline_us <= self.now.mono_us;
         let Some(job) = self.jobs.get(&alter.job) else {
-            return Some(Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently")));
+            return Some(Err(Error::user(
+                SqlState::UNDEFINED_TABLE,
+                "the table was dropped concurrently",
+            )));
         };
         match alter.state {
-            AlterState::Waiting | AlterState::Draining(_) if self.stopping.is_some() => Some(Err(shutting_down())),
-            AlterState::Waiting | AlterState::Draining(_) if is_late => Some(Err(super::ddl::not_running())),
+            AlterState::Waiting | AlterState::Draining(_) if self.stopping.is_some() => {
+                Some(Err(shutting_down()))
+            }
+            AlterState::Waiting | AlterState::Draining(_) if is_late => {
+                Some(Err(super::ddl::not_running()))
+            }
             AlterState::Waiting => {
                 if let Some(reason) = &job.quarantined {
                     return Some(Err(quarantined("the table is quarantined", reason)));
                 }
                 let id = job.domain?;
-                let creates = |d: &super::BarrierDomain| d.jobs.iter().any(|j| self.jobs.get(j).is_some_and(|s| s.creating.is_some()));
+                let creates = |d: &super::BarrierDomain| {
+                    d.jobs.iter().any(|j| self.jobs.get(j).is_some_and(|s| s.creating.is_some()))
+                };
                 // A backfill resumes only with the vnodes that its shards had.
-                let ends_backfills = matches!(alter.change.as_deref(), Some(CatalogChange::SetParallelism { .. }))
-                    || self.catalog.codec < eddyline_protocol::codec::ONLINE_CHANGES;
-                if !self.are_free(&[id].into()) || ends_backfills && self.domains.get(&id).is_none_or(creates) {
+                let ends_backfills =
+                    matches!(alter.change.as_deref(), Some(CatalogChange::SetParallelism { .. }))
+                        || self.catalog.codec < eddyline_protocol::codec::ONLINE_CHANGES;
+                if !self.are_free(&[id].into())
+                    || ends_backfills && self.domains.get(&id).is_none_or(creates)
+                {
                     return None;
                 }
                 let domain = self.domains.get_mut(&id)?;
@@ -125,7 +148,8 @@ impl BarrierCoordinator {
                 if self.domains.get(&id).is_some_and(|d| !d.last_checkpoint && d.drained()) {
                     match self.alters.get_mut(&op)?.change.take() {
                         Some(change) => {
-                            self.pending.push((MetaChange::Catalog(change), ChangeOrigin::Alter(op)));
+                            self.pending
+                                .push((MetaChange::Catalog(change), ChangeOrigin::Alter(op)));
                             self.set_alter(op, AlterState::Proposing(id));
                         }
                         None => {
@@ -142,7 +166,8 @@ impl BarrierCoordinator {
                 if let Some(reason) = &job.quarantined {
                     return Some(Err(quarantined("the altered table is quarantined", reason)));
                 }
-                let is_running = job.domain.and_then(|id| self.domains.get(&id)).is_some_and(|d| d.is_running());
+                let is_running =
+                    job.domain.and_then(|id| self.domains.get(&id)).is_some_and(|d| d.is_running());
                 (is_running || self.stopping.is_some()).then_some(Ok(()))
             }
         }
@@ -159,7 +184,9 @@ impl BarrierCoordinator {
         }
         self.set_alter(op, AlterState::Restarting);
         // A domain that failed meanwhile is built with the new plan anyway.
-        if let Some(id) = held.filter(|id| self.domains.get(id).is_some_and(|d| d.locked == Some(op) && d.is_running())) {
+        if let Some(id) = held.filter(|id| {
+            self.domains.get(id).is_some_and(|d| d.locked == Some(op) && d.is_running())
+        }) {
             self.unlock(id, op);
             self.restart_domain(id);
         }

@@ -20,7 +20,13 @@ struct BarrierPlan {
 
 impl BarrierPlan {
     fn of(kind: BarrierKind) -> Self {
-        BarrierPlan { kind, mutation: None, attaches: None, drops: BTreeSet::new(), is_periodic: false }
+        BarrierPlan {
+            kind,
+            mutation: None,
+            attaches: None,
+            drops: BTreeSet::new(),
+            is_periodic: false,
+        }
     }
 }
 
@@ -50,14 +56,21 @@ impl BarrierCoordinator {
             domain.joining = None;
         }
         let is_flush = plan.kind == BarrierKind::Checkpoint && !domain.request_tickets.is_empty();
-        domain.scope.is_full |= is_flush || matches!(plan.mutation, Some(BarrierMutation::Pause | BarrierMutation::Resume));
+        domain.scope.is_full |= is_flush
+            || matches!(plan.mutation, Some(BarrierMutation::Pause | BarrierMutation::Resume));
         let jobs = self.take_scope(id, plan.kind, plan.is_periodic);
         for job in jobs.iter() {
             self.jobs.get_mut(job).into_iter().for_each(|state| state.last_barrier = epoch);
         }
         let Some(domain) = self.domains.get_mut(&id) else { return };
-        let barrier =
-            Barrier { domain: id, epoch, prev: domain.last_epoch, term: self.term, kind: plan.kind, mutation: plan.mutation.map(Arc::new) };
+        let barrier = Barrier {
+            domain: id,
+            epoch,
+            prev: domain.last_epoch,
+            term: self.term,
+            kind: plan.kind,
+            mutation: plan.mutation.map(Arc::new),
+        };
         match barrier.mutation.as_deref() {
             Some(BarrierMutation::Pause) => domain.paused = true,
             Some(BarrierMutation::Resume) => domain.paused = false,
@@ -115,26 +128,39 @@ impl BarrierCoordinator {
             | DomainPhase::Settling => return None,
         }
         if let Some((op, mutation)) = self.ready_to_attach(id).filter(|_| self.stopping.is_none()) {
-            return Some(BarrierPlan { mutation: Some(mutation), attaches: Some(op), ..BarrierPlan::of(BarrierKind::Plain) });
+            return Some(BarrierPlan {
+                mutation: Some(mutation),
+                attaches: Some(op),
+                ..BarrierPlan::of(BarrierKind::Plain)
+            });
         }
         if domain.hold {
-            return (domain.last_checkpoint && !domain.checkpoint_in_flight()).then(|| BarrierPlan::of(BarrierKind::Checkpoint));
+            return (domain.last_checkpoint && !domain.checkpoint_in_flight())
+                .then(|| BarrierPlan::of(BarrierKind::Checkpoint));
         }
         if !domain.dropping.is_empty() && domain.locked.is_none() {
-            let mutation = BarrierMutation::Drop { jobs: domain.dropping.iter().copied().collect() };
+            let mutation =
+                BarrierMutation::Drop { jobs: domain.dropping.iter().copied().collect() };
             let drops = domain.dropping.clone();
-            return Some(BarrierPlan { mutation: Some(mutation), drops, ..BarrierPlan::of(BarrierKind::Plain) });
+            return Some(BarrierPlan {
+                mutation: Some(mutation),
+                drops,
+                ..BarrierPlan::of(BarrierKind::Plain)
+            });
         }
         if domain.paused != self.should_pause(domain) {
             let mut plan = BarrierPlan::of(BarrierKind::Plain);
-            plan.mutation = Some(if domain.paused { BarrierMutation::Resume } else { BarrierMutation::Pause });
+            plan.mutation =
+                Some(if domain.paused { BarrierMutation::Resume } else { BarrierMutation::Pause });
             return Some(plan);
         }
-        let is_delayed = domain.group.delayed_until_us(self.now.mono_us).is_some() && self.stopping.is_none();
+        let is_delayed =
+            domain.group.delayed_until_us(self.now.mono_us).is_some() && self.stopping.is_none();
         if domain.requested && !domain.is_gated && !domain.checkpoint_in_flight() && !is_delayed {
             return Some(BarrierPlan::of(BarrierKind::Checkpoint));
         }
-        let is_checkpoint_due = self.checkpoint_due_us(id).is_some_and(|due| due <= self.now.mono_us);
+        let is_checkpoint_due =
+            self.checkpoint_due_us(id).is_some_and(|due| due <= self.now.mono_us);
         let kind = if is_checkpoint_due { BarrierKind::Checkpoint } else { BarrierKind::Plain };
         // Do not wait for the checkpoint in flight: rows can be visible, and locks released, before they are durable.
         if domain.eager && self.stopping.is_none() {
@@ -144,7 +170,8 @@ impl BarrierCoordinator {
             return None;
         }
         let due = self.barrier_due_us(id)?;
-        (due <= self.now.mono_us).then(|| BarrierPlan { is_periodic: true, ..BarrierPlan::of(kind) })
+        (due <= self.now.mono_us)
+            .then(|| BarrierPlan { is_periodic: true, ..BarrierPlan::of(kind) })
     }
 
     /// Sources pause on request, while uploads are stalled, and during a large replacement.
@@ -170,7 +197,9 @@ impl BarrierCoordinator {
             return last_us + interval_us;
         }
         let interval_us = interval_us.max(1);
-        let turn_us = u64::from(id.0) % TICK_GROUPS * self.config.checkpoint_interval_ms * 1000 / TICK_GROUPS % interval_us;
+        let turn_us = u64::from(id.0) % TICK_GROUPS * self.config.checkpoint_interval_ms * 1000
+            / TICK_GROUPS
+            % interval_us;
         let since_turn_us = (last_us + interval_us - turn_us) % interval_us;
         last_us + interval_us - since_turn_us
     }
@@ -179,17 +208,22 @@ impl BarrierCoordinator {
         let domain = self.domains.get(&id)?;
         // An active domain counts as dirty: what entered since the last barrier is not known yet.
         let wanted = (domain.dirty || domain.active()) && !domain.is_gated;
-        (wanted && domain.checkpoints.len() < self.config.max_checkpoints).then_some(self.next_tick(
-            id,
-            domain.last_checkpoint_us,
-            self.config.checkpoint_interval_ms * 1000,
-        ))
+        (wanted && domain.checkpoints.len() < self.config.max_checkpoints).then_some(
+            self.next_tick(
+                id,
+                domain.last_checkpoint_us,
+                self.config.checkpoint_interval_ms * 1000,
+            ),
+        )
     }
 
     /// Whether a job of the domain waits for its backfill.
     fn is_creating(&self, id: DomainId) -> bool {
         let joining = self.domains.get(&id).and_then(|domain| domain.joining);
-        let mut jobs = self.creates.values().filter_map(|create| self.jobs.get(&create.job.filter(|job| Some(*job) != joining)?));
+        let mut jobs = self
+            .creates
+            .values()
+            .filter_map(|create| self.jobs.get(&create.job.filter(|job| Some(*job) != joining)?));
         jobs.any(|job| job.domain == Some(id) && job.creating.is_some() && job.backfilled.is_none())
     }
 
@@ -203,8 +237,17 @@ impl BarrierCoordinator {
         Some((op, placement::attachment(job).unwrap_or(BarrierMutation::Attach { edges: vec![] })))
     }
 
-    pub(super) fn collected(&mut self, id: DomainId, attempt: u64, epoch: Epoch, backfilled: &[JobId], rows: u64) {
-        let Some(domain) = self.domains.get_mut(&id).filter(|d| d.attempt == attempt) else { return };
+    pub(super) fn collected(
+        &mut self,
+        id: DomainId,
+        attempt: u64,
+        epoch: Epoch,
+        backfilled: &[JobId],
+        rows: u64,
+    ) {
+        let Some(domain) = self.domains.get_mut(&id).filter(|d| d.attempt == attempt) else {
+            return;
+        };
         if !matches!(domain.phase, DomainPhase::Starting | DomainPhase::Running)
             || domain.collecting.as_ref().is_none_or(|c| c.epoch != epoch)
         {
@@ -243,7 +286,8 @@ impl BarrierCoordinator {
         }
         let is_shown = !domain.is_gated;
         for job in collecting.jobs.iter().filter(|_| is_shown) {
-            if let Some(state) = self.jobs.get_mut(job).filter(|state| state.quarantined.is_none()) {
+            if let Some(state) = self.jobs.get_mut(job).filter(|state| state.quarantined.is_none())
+            {
                 state.frontier.collected = epoch;
             }
         }
@@ -270,7 +314,9 @@ impl BarrierCoordinator {
 
     pub(super) fn note_backfilled(&mut self, id: DomainId, epoch: Epoch, backfilled: &[JobId]) {
         for job in backfilled {
-            if let Some(state) = self.jobs.get_mut(job).filter(|s| s.creating.is_some() && s.backfilled.is_none()) {
+            if let Some(state) =
+                self.jobs.get_mut(job).filter(|s| s.creating.is_some() && s.backfilled.is_none())
+            {
                 state.backfilled = Some(epoch);
                 if let Some(domain) = self.domains.get_mut(&id)
                     && domain.checkpoints.back().is_none_or(|c| c.epoch < epoch)
@@ -281,9 +327,19 @@ impl BarrierCoordinator {
         }
     }
 
-    pub(super) fn uploaded(&mut self, id: DomainId, attempt: u64, epoch: Epoch, delta: VersionDelta) {
+    pub(super) fn uploaded(
+        &mut self,
+        id: DomainId,
+        attempt: u64,
+        epoch: Epoch,
+        delta: VersionDelta,
+    ) {
         let now_us = self.now.mono_us;
-        let Some(domain) = self.domains.get_mut(&id).filter(|d| d.attempt == attempt && d.is_running()) else { return };
+        let Some(domain) =
+            self.domains.get_mut(&id).filter(|d| d.attempt == attempt && d.is_running())
+        else {
+            return;
+        };
         let next = domain.checkpoints.iter_mut().find(|c| c.delta.is_none() && !c.proposed);
         match next {
             Some(checkpoint) if checkpoint.epoch == epoch => {
@@ -292,12 +348,15 @@ impl BarrierCoordinator {
                     domain.stall_ended_us = now_us;
                 }
                 let micros = now_us.saturating_sub(checkpoint.injected_us);
-                if let Some(record) = self.history.iter_mut().rev().find(|r| r.domain == id && r.epoch == epoch) {
+                if let Some(record) =
+                    self.history.iter_mut().rev().find(|r| r.domain == id && r.epoch == epoch)
+                {
                     record.upload_us = Some(micros);
                 }
             }
             Some(_) | None => {
-                let error = Error::internal(format!("the upload of epoch {epoch} came out of order"));
+                let error =
+                    Error::internal(format!("the upload of epoch {epoch} came out of order"));
                 self.fail_domain(id, None, error);
             }
         }
@@ -305,14 +364,18 @@ impl BarrierCoordinator {
 
     /// Records a stalled upload, which is no job's fault and causes no rollback.
     pub(super) fn stalled(&mut self, id: DomainId, attempt: u64, error: Error) {
-        if let Some(domain) = self.domains.get_mut(&id).filter(|d| d.attempt == attempt && d.is_running()) {
+        if let Some(domain) =
+            self.domains.get_mut(&id).filter(|d| d.attempt == attempt && d.is_running())
+        {
             domain.stalled = Some(error);
         }
     }
 
     /// A job has input or a timer. It gets the next periodic barrier.
     pub(super) fn wake(&mut self, job: JobId, after: Option<Epoch>) {
-        let is_table = |state: &JobState| state.job.graph.fragments.iter().any(|f| matches!(f.head, FragmentHead::Dml { .. }));
+        let is_table = |state: &JobState| {
+            state.job.graph.fragments.iter().any(|f| matches!(f.head, FragmentHead::Dml { .. }))
+        };
         // A node of an earlier release reports statements in the same way.
         if !self.has_scoped_barriers() && self.jobs.get(&job).is_some_and(is_table) {
             return self.write_queued(&[job], after.unwrap_or(Epoch::MAX), true);
@@ -331,13 +394,19 @@ impl BarrierCoordinator {
             let Some(domain) = self.domain_of(*job) else { continue };
             domain.idle_rounds = 0;
             // The barrier in flight may have taken the rows. Another checkpoint would then be empty, and delay the next commit.
-            if !jobs.iter().all(|job| domain.uncollected_epoch(*job).is_some_and(|epoch| after < epoch)) || !domain.is_running() {
+            if !jobs
+                .iter()
+                .all(|job| domain.uncollected_epoch(*job).is_some_and(|epoch| after < epoch))
+                || !domain.is_running()
+            {
                 domain.scope.wake([*job]);
                 domain.requested |= needs_checkpoint;
                 if needs_checkpoint && *job == jobs[0] {
                     domain.group.write_queued();
                 }
-                domain.eager |= !needs_checkpoint || (now_us < domain.contended_until_us && domain.group.is_slow()) || domain.is_gated;
+                domain.eager |= !needs_checkpoint
+                    || (now_us < domain.contended_until_us && domain.group.is_slow())
+                    || domain.is_gated;
             }
         }
     }
@@ -347,7 +416,8 @@ impl BarrierCoordinator {
         let now_us = self.now.mono_us;
         if let Some(domain) = self.domain_of(job) {
             domain.group.expect_one_less();
-            domain.eager |= domain.requested && domain.scope.is_woken(job) && domain.group.is_slow();
+            domain.eager |=
+                domain.requested && domain.scope.is_woken(job) && domain.group.is_slow();
             domain.contended_until_us = now_us + CONTENDED_US;
         }
     }

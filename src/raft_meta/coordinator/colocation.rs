@@ -53,18 +53,25 @@ impl BarrierCoordinator {
         let op = self.next_op;
         self.next_op += 1;
         let deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
-        self.colocations.insert(op, ColocateOp { ticket, jobs, state: ColocateState::Waiting, deadline_us });
+        self.colocations
+            .insert(op, ColocateOp { ticket, jobs, state: ColocateState::Waiting, deadline_us });
     }
 
     /// The next request timeout or lease expiry.
     pub(super) fn colocation_deadline_us(&self) -> Option<u64> {
-        self.colocations.values().map(|j| j.deadline_us).chain(self.colocation_leases.iter().map(|b| b.until_us)).min()
+        self.colocations
+            .values()
+            .map(|j| j.deadline_us)
+            .chain(self.colocation_leases.iter().map(|b| b.until_us))
+            .min()
     }
 
     pub(super) fn advance_colocations(&mut self) {
         let now_us = self.now.mono_us;
         let (kept, ended): (Vec<ColocationLease>, Vec<ColocationLease>) =
-            std::mem::take(&mut self.colocation_leases).into_iter().partition(|b| b.until_us > now_us);
+            std::mem::take(&mut self.colocation_leases)
+                .into_iter()
+                .partition(|b| b.until_us > now_us);
         self.colocation_leases = kept;
         for job in ended.iter().flat_map(|b| &b.jobs) {
             if let Some(domain) = self.domain_of(*job) {
@@ -128,9 +135,17 @@ impl BarrierCoordinator {
                 None
             }
             ColocateState::Merged(epoch) => {
-                let domain = domains.first().filter(|_| domains.len() == 1).and_then(|id| self.domains.get(id));
+                let domain = domains
+                    .first()
+                    .filter(|_| domains.len() == 1)
+                    .and_then(|id| self.domains.get(id));
                 match domain {
-                    Some(domain) if domain.is_running() && (domain.last_epoch > *epoch || *epoch == Epoch::ZERO) => Some(Ok(())),
+                    Some(domain)
+                        if domain.is_running()
+                            && (domain.last_epoch > *epoch || *epoch == Epoch::ZERO) =>
+                    {
+                        Some(Ok(()))
+                    }
                     // It failed or was split meanwhile.
                     None => {
                         self.set_colocation(op, ColocateState::Waiting);
@@ -161,8 +176,9 @@ impl BarrierCoordinator {
     fn domains_of(&self, jobs: &BTreeSet<JobId>) -> Result<BTreeSet<DomainId>> {
         let mut domains = BTreeSet::new();
         for job in jobs {
-            let state =
-                self.jobs.get(job).ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "a table of the transaction was dropped"))?;
+            let state = self.jobs.get(job).ok_or_else(|| {
+                Error::user(SqlState::UNDEFINED_TABLE, "a table of the transaction was dropped")
+            })?;
             if let Some(reason) = &state.quarantined {
                 return Err(quarantined("a table of the transaction is quarantined", reason));
             }
@@ -173,7 +189,10 @@ impl BarrierCoordinator {
 
     /// Restarts an operation whose locked domain has failed.
     pub(super) fn release_colocation(&mut self, op: OpId) {
-        let Some(ColocateState::Draining(domains)) = self.colocations.get(&op).map(|j| &j.state) else { return };
+        let Some(ColocateState::Draining(domains)) = self.colocations.get(&op).map(|j| &j.state)
+        else {
+            return;
+        };
         for other in domains.clone() {
             self.unlock(other, op);
         }
@@ -183,7 +202,9 @@ impl BarrierCoordinator {
     /// Jobs that must share this job's domain: its upstreams, and the tables of recent transactions.
     pub(super) fn neighbours(&self, job: JobId) -> BTreeSet<JobId> {
         let mut all = self.upstream(job);
-        all.extend(self.colocation_leases.iter().filter(|b| b.jobs.contains(&job)).flat_map(|b| &b.jobs));
+        all.extend(
+            self.colocation_leases.iter().filter(|b| b.jobs.contains(&job)).flat_map(|b| &b.jobs),
+        );
         all.remove(&job);
         all
     }

@@ -66,9 +66,13 @@ impl BarrierCoordinator {
             return;
         }
         self.linger_until_us = None;
-        let (mut changes, mut origins): (Vec<MetaChange>, Vec<ChangeOrigin>) = std::mem::take(&mut self.pending).into_iter().unzip();
+        let (mut changes, mut origins): (Vec<MetaChange>, Vec<ChangeOrigin>) =
+            std::mem::take(&mut self.pending).into_iter().unzip();
         // Oldest first, so that no domain starves when commands are full.
-        let mut waiting: Vec<_> = self.committing().filter_map(|(id, domain)| Some((domain.checkpoints.front()?.epoch, id))).collect();
+        let mut waiting: Vec<_> = self
+            .committing()
+            .filter_map(|(id, domain)| Some((domain.checkpoints.front()?.epoch, id)))
+            .collect();
         waiting.sort_unstable();
         let mut logged_bytes = 0;
         for (_, id) in waiting {
@@ -96,32 +100,55 @@ impl BarrierCoordinator {
     }
 
     fn must_linger(&mut self) -> bool {
-        let uploaded = self.committing().flat_map(|(_, d)| d.checkpoints.iter()).filter(|c| c.delta.is_some());
-        let (count, urgent) = uploaded.fold((0, !self.pending.is_empty()), |(n, u), c| (n + 1, u || c.urgent));
+        let uploaded =
+            self.committing().flat_map(|(_, d)| d.checkpoints.iter()).filter(|c| c.delta.is_some());
+        let (count, urgent) =
+            uploaded.fold((0, !self.pending.is_empty()), |(n, u), c| (n + 1, u || c.urgent));
         if urgent || count == 0 {
             return false;
         }
         let others = self.committing().any(|(_, d)| {
-            let collecting = d.collecting.as_ref().is_some_and(|c| c.kind == BarrierKind::Checkpoint);
-            d.is_running() && (collecting || d.checkpoints.iter().any(|c| c.delta.is_none() && !c.proposed))
+            let collecting =
+                d.collecting.as_ref().is_some_and(|c| c.kind == BarrierKind::Checkpoint);
+            d.is_running()
+                && (collecting || d.checkpoints.iter().any(|c| c.delta.is_none() && !c.proposed))
         });
         if !others {
             return false;
         }
-        let until = *self.linger_until_us.get_or_insert(self.now.mono_us + self.config.commit_linger_ms * 1000);
+        let until = *self
+            .linger_until_us
+            .get_or_insert(self.now.mono_us + self.config.commit_linger_ms * 1000);
         self.now.mono_us < until
     }
 
-    fn take_checkpoints(&mut self, id: DomainId, changes: &mut Vec<MetaChange>, origins: &mut Vec<ChangeOrigin>) {
-        let is_uploaded = |d: &super::BarrierDomain| d.is_gated && d.is_running() && d.checkpoints.iter().any(|c| c.delta.is_some());
-        let mut gated = if self.domains.get(&id).is_some_and(is_uploaded) { self.take_gated_changes(id) } else { None };
+    fn take_checkpoints(
+        &mut self,
+        id: DomainId,
+        changes: &mut Vec<MetaChange>,
+        origins: &mut Vec<ChangeOrigin>,
+    ) {
+        let is_uploaded = |d: &super::BarrierDomain| {
+            d.is_gated && d.is_running() && d.checkpoints.iter().any(|c| c.delta.is_some())
+        };
+        let mut gated = if self.domains.get(&id).is_some_and(is_uploaded) {
+            self.take_gated_changes(id)
+        } else {
+            None
+        };
         let Some(domain) = self.domains.get_mut(&id).filter(|d| d.is_running()) else { return };
         for checkpoint in domain.checkpoints.iter_mut().filter(|c| !c.proposed) {
             let Some(mut delta) = checkpoint.delta.take() else { break };
             checkpoint.proposed = true;
-            let detached = |job: &JobId| self.jobs.get(job).filter(|state| state.quarantined.is_some());
-            checkpoint.jobs.iter().filter_map(detached).for_each(|state| delta.exclude(&state.tables));
-            checkpoint.jobs = checkpoint.jobs.iter().copied().filter(|job| detached(job).is_none()).collect();
+            let detached =
+                |job: &JobId| self.jobs.get(job).filter(|state| state.quarantined.is_some());
+            checkpoint
+                .jobs
+                .iter()
+                .filter_map(detached)
+                .for_each(|state| delta.exclude(&state.tables));
+            checkpoint.jobs =
+                checkpoint.jobs.iter().copied().filter(|job| detached(job).is_none()).collect();
             let (mut ready, mut ready_jobs, mut generations) = (Vec::new(), Vec::new(), Vec::new());
             // All tables of its jobs move to this epoch, those without changes too.
             for job in checkpoint.jobs.iter() {
@@ -154,7 +181,12 @@ impl BarrierCoordinator {
         let Some(batch) = self.in_flight.take() else { return };
         let outcomes = match result {
             Ok(outcomes) if outcomes.len() == batch.origins.len() => outcomes,
-            Ok(_) => return self.halt(Error::internal("meta command has a wrong number of outcomes"), batch.origins),
+            Ok(_) => {
+                return self.halt(
+                    Error::internal("meta command has a wrong number of outcomes"),
+                    batch.origins,
+                );
+            }
             Err(error) => return self.halt(error, batch.origins),
         };
         let is_deposed = |o: &ChangeOutcome| matches!(o, ChangeOutcome::Rejected(rejection) if rejection.code == RejectionCode::Deposed);
@@ -164,7 +196,9 @@ impl BarrierCoordinator {
         let mut dropped = BTreeSet::new();
         for (id, job) in state.catalog.jobs.changes_since(&self.catalog.jobs) {
             match job {
-                Some(job) => self.jobs.get_mut(&id).into_iter().for_each(|known| known.job = job.clone()),
+                Some(job) => {
+                    self.jobs.get_mut(&id).into_iter().for_each(|known| known.job = job.clone())
+                }
                 None => drop(dropped.insert(id)),
             }
         }
@@ -180,20 +214,26 @@ impl BarrierCoordinator {
                 ChangeOrigin::Catalog(ticket) => self.catalog_changed(ticket, outcome, &dropped),
                 ChangeOrigin::Alter(op) => self.altered(op, outcome),
                 ChangeOrigin::Recover(ticket, jobs) => self.recovered(ticket, &jobs),
-                ChangeOrigin::Compact(ticket) => self.reply(ticket, Ok(MetaReply::Compacted(outcome == ChangeOutcome::Done))),
+                ChangeOrigin::Compact(ticket) => {
+                    self.reply(ticket, Ok(MetaReply::Compacted(outcome == ChangeOutcome::Done)))
+                }
                 ChangeOrigin::Confirm(ticket) => self.reply(ticket, Ok(MetaReply::Done)),
                 ChangeOrigin::Register(ticket) => {
                     let result = match outcome {
                         ChangeOutcome::Registered(node) => Ok(MetaReply::Registered(node)),
                         ChangeOutcome::Rejected(rejection) => Err(rejection.to_error()),
-                        ChangeOutcome::Done | ChangeOutcome::Created(_) => Err(Error::internal("node registration returned no ID")),
+                        ChangeOutcome::Done | ChangeOutcome::Created(_) => {
+                            Err(Error::internal("node registration returned no ID"))
+                        }
                     };
                     self.reply(ticket, result);
                 }
                 ChangeOrigin::Reserve(upto) => {
                     self.reserving = false;
                     self.epochs.reserved(upto);
-                    std::mem::take(&mut self.schedule.without_epoch).into_iter().for_each(|id| self.domains.mark(id));
+                    std::mem::take(&mut self.schedule.without_epoch)
+                        .into_iter()
+                        .for_each(|id| self.domains.mark(id));
                 }
                 ChangeOrigin::Commit { domain, epoch, ready, gate } => {
                     self.committed(domain, epoch, &ready, &outcome, gate.is_some());
@@ -206,7 +246,12 @@ impl BarrierCoordinator {
         self.settle_all();
     }
 
-    fn catalog_changed(&mut self, ticket: ReplyTicket, outcome: ChangeOutcome, dropped: &BTreeSet<JobId>) {
+    fn catalog_changed(
+        &mut self,
+        ticket: ReplyTicket,
+        outcome: ChangeOutcome,
+        dropped: &BTreeSet<JobId>,
+    ) {
         match outcome {
             ChangeOutcome::Rejected(rejection) => self.reply(ticket, Err(rejection.to_error())),
             ChangeOutcome::Done | ChangeOutcome::Created(_) | ChangeOutcome::Registered(_) => {
@@ -215,18 +260,34 @@ impl BarrierCoordinator {
         }
     }
 
-    fn committed(&mut self, id: DomainId, epoch: Epoch, ready: &[OpId], outcome: &ChangeOutcome, is_gated: bool) {
+    fn committed(
+        &mut self,
+        id: DomainId,
+        epoch: Epoch,
+        ready: &[OpId],
+        outcome: &ChangeOutcome,
+        is_gated: bool,
+    ) {
         // The domain is gone when all its jobs were dropped meanwhile.
         let Some(domain) = self.domains.get_mut(&id) else { return };
-        let Some(checkpoint) = domain.checkpoints.pop_front_if(|c| c.proposed && c.epoch == epoch) else { return };
+        let Some(checkpoint) = domain.checkpoints.pop_front_if(|c| c.proposed && c.epoch == epoch)
+        else {
+            return;
+        };
         if let ChangeOutcome::Rejected(rejection) = outcome {
             for job in checkpoint.jobs.iter() {
-                self.jobs.get_mut(job).and_then(|state| state.proposed.take_if(|(_, newest)| *newest <= epoch));
+                self.jobs
+                    .get_mut(job)
+                    .and_then(|state| state.proposed.take_if(|(_, newest)| *newest <= epoch));
                 self.settle_waiters(*job);
             }
             self.part_done(&checkpoint.tickets, Some(&rejection.to_error()));
             // A rejected transaction must not count towards quarantine.
-            let error = if is_gated { Error::unavailable(&rejection.message) } else { rejection.to_error() };
+            let error = if is_gated {
+                Error::unavailable(&rejection.message)
+            } else {
+                rejection.to_error()
+            };
             return self.fail_domain(id, None, error);
         }
         if domain.is_running() {
@@ -242,7 +303,9 @@ impl BarrierCoordinator {
         let micros = self.now.mono_us.saturating_sub(checkpoint.injected_us);
         domain.group.committed(self.now.mono_us, micros);
         self.effects.push(CoordinatorEffect::Observe(MetricSample::Checkpoint { micros }));
-        if let Some(record) = self.history.iter_mut().rev().find(|r| r.domain == id && r.epoch == epoch) {
+        if let Some(record) =
+            self.history.iter_mut().rev().find(|r| r.domain == id && r.epoch == epoch)
+        {
             record.commit_us = Some(micros);
         }
         self.part_done(&checkpoint.tickets, None);
@@ -269,13 +332,15 @@ impl BarrierCoordinator {
         if error.sqlstate() != INTERRUPTED {
             tracing::error!(%error, "meta stops: its log cannot be written");
         }
-        let mut tickets: Vec<ReplyTicket> = self.waiting.values().flatten().map(|w| w.ticket).collect();
+        let mut tickets: Vec<ReplyTicket> =
+            self.waiting.values().flatten().map(|w| w.ticket).collect();
         tickets.extend(self.parts.keys());
         tickets.extend(self.creates.values_mut().filter_map(|c| c.ticket.take()));
         tickets.extend(self.drops.values().filter_map(|d| d.ticket));
         tickets.extend(std::mem::take(&mut self.alters).into_values().filter_map(|a| a.ticket()));
         tickets.extend(std::mem::take(&mut self.colocations).into_values().map(|j| j.ticket()));
-        tickets.extend(std::mem::take(&mut self.gates).into_values().filter_map(|gate| gate.ticket));
+        tickets
+            .extend(std::mem::take(&mut self.gates).into_values().filter_map(|gate| gate.ticket));
         tickets.extend(self.take_drain_waiters());
         let waiting = std::mem::take(&mut self.pending).into_iter().map(|(_, origin)| origin);
         for origin in origins.into_iter().chain(waiting) {

@@ -41,8 +41,9 @@ impl BarrierCoordinator {
 
     /// Closes every checkpoint that this coordinator will not propose: those that were committed or rolled back, and those of earlier leaders.
     pub(super) fn advance_fence(&mut self, ticket: ReplyTicket, compactions_below: u64) {
-        let in_flight =
-            self.domains.values().flat_map(|d| d.checkpoints.iter().map(|c| c.epoch).chain(d.collecting.as_ref().map(|c| c.epoch)));
+        let in_flight = self.domains.values().flat_map(|d| {
+            d.checkpoints.iter().map(|c| c.epoch).chain(d.collecting.as_ref().map(|c| c.epoch))
+        });
         let fence = CommitFence {
             checkpoints_upto: self.epochs.last(),
             open_checkpoints: in_flight.collect(),
@@ -59,7 +60,8 @@ impl BarrierCoordinator {
 
     pub(super) fn compact(&mut self, ticket: ReplyTicket, lease: u64, delta: VersionDelta) {
         if lease == self.compactor.as_ref().map_or(0, |l| l.number) {
-            self.pending.push((MetaChange::CommitCompaction { delta }, ChangeOrigin::Compact(ticket)));
+            self.pending
+                .push((MetaChange::CommitCompaction { delta }, ChangeOrigin::Compact(ticket)));
         } else {
             self.reply(ticket, Ok(MetaReply::Compacted(false)));
         }

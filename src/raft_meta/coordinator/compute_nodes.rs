@@ -72,7 +72,11 @@ impl ComputeNodes {
     }
 
     fn set_place(&mut self, fragment: FragmentId, nodes: Option<Vec<NodeId>>) {
-        self.places.remove(&fragment).into_iter().flatten().for_each(|node| *self.load.entry(node).or_default() -= 1);
+        self.places
+            .remove(&fragment)
+            .into_iter()
+            .flatten()
+            .for_each(|node| *self.load.entry(node).or_default() -= 1);
         nodes.iter().flatten().for_each(|node| *self.load.entry(*node).or_default() += 1);
         self.places.extend(nodes.map(|nodes| (fragment, nodes)));
     }
@@ -111,7 +115,10 @@ impl ComputeNodes {
 
     /// Those of the jobs that a node hosts.
     fn hosted_jobs(&self, node: NodeId, jobs: &[JobId]) -> Vec<JobId> {
-        jobs.iter().copied().filter(|job| self.hosts.get(job).is_some_and(|hosts| hosts.contains(&node))).collect()
+        jobs.iter()
+            .copied()
+            .filter(|job| self.hosts.get(job).is_some_and(|hosts| hosts.contains(&node)))
+            .collect()
     }
 
     /// Discards the in-flight barriers of a failed domain.
@@ -147,46 +154,89 @@ impl BarrierCoordinator {
         }
         // Jobs that left the catalog are not known here any more.
         if jobs.iter().any(|job| !self.jobs.contains_key(job)) {
-            let live: BTreeSet<_> = self.jobs.values().flat_map(|s| s.job.graph.fragments.iter().map(|f| f.id)).collect();
+            let live: BTreeSet<_> = self
+                .jobs
+                .values()
+                .flat_map(|s| s.job.graph.fragments.iter().map(|f| f.id))
+                .collect();
             self.compute_nodes.places.retain(|fragment, _| live.contains(fragment));
             self.compute_nodes.load = placement::load(&self.compute_nodes.places);
         }
     }
 
     /// Creates the shards of jobs, all in one attempt. Answered by [`BarrierCoordinator::build_done`].
-    pub(super) fn send_build(&mut self, target: BuildTarget, domain: DomainId, attempt: u64, jobs: Vec<BuildJob>) {
+    pub(super) fn send_build(
+        &mut self,
+        target: BuildTarget,
+        domain: DomainId,
+        attempt: u64,
+        jobs: Vec<BuildJob>,
+    ) {
         let usable = self.compute_nodes.usable();
         let compute_nodes = &mut self.compute_nodes;
-        let places = placement::place(&self.catalog, &jobs, &compute_nodes.places, &compute_nodes.load, &usable);
+        let places = placement::place(
+            &self.catalog,
+            &jobs,
+            &compute_nodes.places,
+            &compute_nodes.load,
+            &usable,
+        );
         for build in &jobs {
             compute_nodes.hosts.insert(build.job.id, placement::hosts(&build.job, &places));
         }
         let ids: Vec<JobId> = jobs.iter().map(|j| j.job.id).collect();
         let hosts = compute_nodes.hosts_of(&ids);
         for node in &hosts {
-            let here: BTreeSet<JobId> = compute_nodes.hosted_jobs(*node, &ids).into_iter().collect();
+            let here: BTreeSet<JobId> =
+                compute_nodes.hosted_jobs(*node, &ids).into_iter().collect();
             let jobs = jobs.iter().filter(|j| here.contains(&j.job.id)).cloned().collect();
-            let build = BuildRequest { domain, attempt, jobs, places: places.clone(), version: self.version };
+            let build = BuildRequest {
+                domain,
+                attempt,
+                jobs,
+                places: places.clone(),
+                version: self.version,
+            };
             self.effects.push(CoordinatorEffect::Build { node: *node, target, build });
         }
-        places.into_iter().for_each(|(fragment, nodes)| compute_nodes.set_place(fragment, Some(nodes)));
+        places
+            .into_iter()
+            .for_each(|(fragment, nodes)| compute_nodes.set_place(fragment, Some(nodes)));
         if hosts.is_empty() {
             let error = Error::unavailable("there is no compute node");
-            return self.deferred_events.push(CoordinatorEvent::BuildDone { node: NodeId::default(), target, result: Err(error) });
+            return self.deferred_events.push(CoordinatorEvent::BuildDone {
+                node: NodeId::default(),
+                target,
+                result: Err(error),
+            });
         }
-        compute_nodes.builds.insert(target, PendingNodeRequest { missing: hosts, jobs: ids, error: None });
+        compute_nodes
+            .builds
+            .insert(target, PendingNodeRequest { missing: hosts, jobs: ids, error: None });
     }
 
     /// Ends the shards of jobs. Answered by [`BarrierCoordinator::reset_done`].
     pub(super) fn send_reset(&mut self, target: BuildTarget, jobs: Vec<JobId>) {
-        let hosts: BTreeSet<NodeId> = self.compute_nodes.hosts_of(&jobs).intersection(&self.compute_nodes.nodes).copied().collect();
+        let hosts: BTreeSet<NodeId> = self
+            .compute_nodes
+            .hosts_of(&jobs)
+            .intersection(&self.compute_nodes.nodes)
+            .copied()
+            .collect();
         for node in &hosts {
-            self.effects.push(CoordinatorEffect::Reset { node: *node, target, jobs: self.compute_nodes.hosted_jobs(*node, &jobs) });
+            self.effects.push(CoordinatorEffect::Reset {
+                node: *node,
+                target,
+                jobs: self.compute_nodes.hosted_jobs(*node, &jobs),
+            });
         }
         if hosts.is_empty() {
-            self.deferred_events.push(CoordinatorEvent::ResetDone { node: NodeId::default(), target });
+            self.deferred_events
+                .push(CoordinatorEvent::ResetDone { node: NodeId::default(), target });
         }
-        self.compute_nodes.resets.insert(target, PendingNodeRequest { missing: hosts, jobs, error: None });
+        self.compute_nodes
+            .resets
+            .insert(target, PendingNodeRequest { missing: hosts, jobs, error: None });
     }
 
     /// Sends a barrier into jobs. Answered by [`BarrierCoordinator::collected`] and, after a checkpoint, [`BarrierCoordinator::uploaded`].
@@ -194,7 +244,12 @@ impl BarrierCoordinator {
         let hosts = self.compute_nodes.hosts_of(&jobs);
         for node in &hosts {
             let here = self.compute_nodes.hosted_jobs(*node, &jobs).into();
-            self.effects.push(CoordinatorEffect::Inject { node: *node, attempt, jobs: here, barrier: barrier.clone() });
+            self.effects.push(CoordinatorEffect::Inject {
+                node: *node,
+                attempt,
+                jobs: here,
+                barrier: barrier.clone(),
+            });
         }
         let drops = match barrier.mutation.as_deref() {
             Some(BarrierMutation::Drop { jobs }) => jobs.clone(),
@@ -218,7 +273,10 @@ impl BarrierCoordinator {
     /// Tells the jobs' shards to discard their work and only forward barriers.
     pub(super) fn cancel_jobs(&mut self, jobs: &[JobId]) {
         for node in self.compute_nodes.hosts_of(jobs) {
-            self.effects.push(CoordinatorEffect::CancelJobs { node, jobs: self.compute_nodes.hosted_jobs(node, jobs) });
+            self.effects.push(CoordinatorEffect::CancelJobs {
+                node,
+                jobs: self.compute_nodes.hosted_jobs(node, jobs),
+            });
         }
     }
 
@@ -226,13 +284,17 @@ impl BarrierCoordinator {
         if node == NodeId::default() {
             return self.build_done(target, result);
         }
-        if let Some(order) = ComputeNodes::answered(&mut self.compute_nodes.builds, node, target, result) {
+        if let Some(order) =
+            ComputeNodes::answered(&mut self.compute_nodes.builds, node, target, result)
+        {
             self.build_done(target, order.error.map_or(Ok(()), Err));
         }
     }
 
     pub(super) fn node_reset(&mut self, node: NodeId, target: BuildTarget) {
-        if let Some(order) = ComputeNodes::answered(&mut self.compute_nodes.resets, node, target, Ok(())) {
+        if let Some(order) =
+            ComputeNodes::answered(&mut self.compute_nodes.resets, node, target, Ok(()))
+        {
             self.forget_places(&order.jobs);
             self.reset_done(target);
         }
@@ -243,19 +305,39 @@ impl BarrierCoordinator {
             ExecutorEvent::Collected { attempt, epoch, backfilled, rows, awake, .. } => {
                 self.node_collected(node, attempt, epoch, &backfilled, rows, awake)
             }
-            ExecutorEvent::Uploaded { attempt, epoch, delta, .. } => self.node_uploaded(node, attempt, epoch, delta),
-            ExecutorEvent::Stalled { domain, attempt, error } => self.stalled(domain, attempt, error),
-            ExecutorEvent::Failed { domain: _, attempt, job, operator, error } => self.job_failed(attempt, job, &operator, error),
+            ExecutorEvent::Uploaded { attempt, epoch, delta, .. } => {
+                self.node_uploaded(node, attempt, epoch, delta)
+            }
+            ExecutorEvent::Stalled { domain, attempt, error } => {
+                self.stalled(domain, attempt, error)
+            }
+            ExecutorEvent::Failed { domain: _, attempt, job, operator, error } => {
+                self.job_failed(attempt, job, &operator, error)
+            }
             ExecutorEvent::OperatorFailed { attempt, job, operator, error, .. } => {
                 self.operator_failed(attempt, job, error.context(operator))
             }
-            ExecutorEvent::Write { jobs, after, needs_checkpoint } => self.write_queued(&jobs, after, needs_checkpoint),
+            ExecutorEvent::Write { jobs, after, needs_checkpoint } => {
+                self.write_queued(&jobs, after, needs_checkpoint)
+            }
             ExecutorEvent::Wake { job, after } => self.wake(job, after),
         }
     }
 
-    fn node_collected(&mut self, node: NodeId, attempt: u64, epoch: Epoch, backfilled: &[JobId], rows: u64, awake: Vec<JobId>) {
-        let Some(round) = self.compute_nodes.rounds.get_mut(&epoch).filter(|r| r.attempt == attempt) else { return };
+    fn node_collected(
+        &mut self,
+        node: NodeId,
+        attempt: u64,
+        epoch: Epoch,
+        backfilled: &[JobId],
+        rows: u64,
+        awake: Vec<JobId>,
+    ) {
+        let Some(round) =
+            self.compute_nodes.rounds.get_mut(&epoch).filter(|r| r.attempt == attempt)
+        else {
+            return;
+        };
         if !round.collecting.remove(&node) {
             return;
         }
@@ -269,9 +351,16 @@ impl BarrierCoordinator {
         if !round.collecting.is_empty() {
             return;
         }
-        let (domain, rows, drops, is_over) = (round.domain, round.rows, std::mem::take(&mut round.drops), round.uploading.is_empty());
+        let (domain, rows, drops, is_over) = (
+            round.domain,
+            round.rows,
+            std::mem::take(&mut round.drops),
+            round.uploading.is_empty(),
+        );
         let (counts, jobs) = (std::mem::take(&mut round.backfilled), round.jobs.clone());
-        let is_complete = |job: &JobId| self.compute_nodes.hosts.get(job).map(BTreeSet::len) == counts.get(job).copied();
+        let is_complete = |job: &JobId| {
+            self.compute_nodes.hosts.get(job).map(BTreeSet::len) == counts.get(job).copied()
+        };
         let backfilled: Vec<JobId> = jobs.iter().copied().filter(is_complete).collect();
         if !drops.is_empty() {
             self.forget_places(&drops);
@@ -283,7 +372,11 @@ impl BarrierCoordinator {
     }
 
     fn node_uploaded(&mut self, node: NodeId, attempt: u64, epoch: Epoch, delta: VersionDelta) {
-        let Some(round) = self.compute_nodes.rounds.get_mut(&epoch).filter(|r| r.attempt == attempt) else { return };
+        let Some(round) =
+            self.compute_nodes.rounds.get_mut(&epoch).filter(|r| r.attempt == attempt)
+        else {
+            return;
+        };
         if !round.uploading.remove(&node) {
             return;
         }
@@ -329,9 +422,14 @@ impl BarrierCoordinator {
         let error = Error::unavailable(error.message());
         self.domains.mark_all();
         let waits = |orders: &BTreeMap<BuildTarget, PendingNodeRequest>| -> Vec<BuildTarget> {
-            orders.iter().filter(|(_, order)| order.missing.contains(&node)).map(|(target, _)| *target).collect()
+            orders
+                .iter()
+                .filter(|(_, order)| order.missing.contains(&node))
+                .map(|(target, _)| *target)
+                .collect()
         };
-        let (builds, resets) = (waits(&self.compute_nodes.builds), waits(&self.compute_nodes.resets));
+        let (builds, resets) =
+            (waits(&self.compute_nodes.builds), waits(&self.compute_nodes.resets));
         let hit: BTreeSet<DomainId> = (self.compute_nodes.hosts.iter())
             .filter(|(_, hosts)| hosts.contains(&node))
             .filter_map(|(job, _)| self.jobs.get(job)?.domain)
@@ -342,7 +440,10 @@ impl BarrierCoordinator {
         for domain in hit {
             self.fail_domain(domain, None, error.clone());
             // Other nodes can take over at once. Only a commit resets the backoff, so that of an idle domain would grow with each loss.
-            self.domains.get_mut(&domain).into_iter().for_each(|domain| domain.outages = domain.outages.min(1));
+            self.domains
+                .get_mut(&domain)
+                .into_iter()
+                .for_each(|domain| domain.outages = domain.outages.min(1));
         }
         for target in resets {
             self.node_reset(node, target);

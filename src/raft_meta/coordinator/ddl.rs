@@ -7,7 +7,10 @@
 use super::commit::ChangeOrigin;
 use super::domain::{DomainPhase, JobState};
 use super::recovery::quarantined;
-use super::{BarrierCoordinator, BuildTarget, CoordinatorEffect, LEAD_SHIFT, MetaReply, OpId, ReplyTicket, shutting_down};
+use super::{
+    BarrierCoordinator, BuildTarget, CoordinatorEffect, LEAD_SHIFT, MetaReply, OpId, ReplyTicket,
+    shutting_down,
+};
 use crate::command::{ChangeOutcome, MetaChange, NewRelation};
 use crate::placement;
 use eddyline_protocol::backfill::FailedJob;
@@ -80,7 +83,8 @@ impl CreateOp {
 
     /// When it gives up waiting for domains.
     pub fn deadline_us(&self) -> Option<u64> {
-        matches!(self.state, CreateState::Waiting | CreateState::Draining(_)).then_some(self.deadline_us)
+        matches!(self.state, CreateState::Waiting | CreateState::Draining(_))
+            .then_some(self.deadline_us)
     }
 }
 
@@ -101,7 +105,10 @@ impl BarrierCoordinator {
         self.next_op += 1;
         let deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
         let (job, state) = (None, CreateState::Proposing);
-        self.creates.insert(op, CreateOp { ticket: Some(ticket), job, token, cancelled: false, state, deadline_us });
+        self.creates.insert(
+            op,
+            CreateOp { ticket: Some(ticket), job, token, cancelled: false, state, deadline_us },
+        );
         self.pending.push((MetaChange::CreateRelation(new), ChangeOrigin::Create(op)));
     }
 
@@ -110,15 +117,28 @@ impl BarrierCoordinator {
         let op = self.next_op;
         self.next_op += 1;
         let state = CreateState::Backfilling;
-        self.creates.insert(op, CreateOp { ticket: None, job: Some(job), token: job.0.into(), cancelled: false, state, deadline_us: 0 });
+        self.creates.insert(
+            op,
+            CreateOp {
+                ticket: None,
+                job: Some(job),
+                token: job.0.into(),
+                cancelled: false,
+                state,
+                deadline_us: 0,
+            },
+        );
         op
     }
 
     /// Lets a new job restart with its domain, from its last checkpoint. Returns `false` if it cannot.
     pub(super) fn continue_create(&mut self, op: OpId, job: JobId) -> bool {
         let is_background = self.catalog.is_background(job.into());
-        let can_continue = |create: &CreateOp| !create.cancelled && (is_background || matches!(create.state, CreateState::Backfilling));
-        let continues = self.catalog.codec >= codec::ONLINE_CHANGES && self.creates.get(&op).is_some_and(can_continue);
+        let can_continue = |create: &CreateOp| {
+            !create.cancelled && (is_background || matches!(create.state, CreateState::Backfilling))
+        };
+        let continues = self.catalog.codec >= codec::ONLINE_CHANGES
+            && self.creates.get(&op).is_some_and(can_continue);
         if continues {
             self.set_create(op, CreateState::Backfilling);
         }
@@ -127,15 +147,22 @@ impl BarrierCoordinator {
 
     /// Keeps the failure of a background job for WAIT.
     pub(super) fn record_failure(&mut self, job: JobId, error: &Error) {
-        if let Some(relation) = self.catalog.relations.get(&job.into()).filter(|relation| self.catalog.is_background(relation.id)) {
-            let change = CatalogChange::SetFailedJob(relation.id, Arc::new(FailedJob::new(relation, error)));
+        if let Some(relation) = self
+            .catalog
+            .relations
+            .get(&job.into())
+            .filter(|relation| self.catalog.is_background(relation.id))
+        {
+            let change =
+                CatalogChange::SetFailedJob(relation.id, Arc::new(FailedJob::new(relation, error)));
             self.pending.push((MetaChange::Catalog(Box::new(change)), ChangeOrigin::Internal));
         }
     }
 
     /// Cancels a CREATE at the next safe point. `token` is its token or its job id; tokens are always larger than job ids.
     pub(super) fn cancel_create(&mut self, token: u64) {
-        let is_meant = |c: &CreateOp| c.token == token || c.job.is_some_and(|job| u64::from(job.0) == token);
+        let is_meant =
+            |c: &CreateOp| c.token == token || c.job.is_some_and(|job| u64::from(job.0) == token);
         let Some((op, create)) = self.creates.iter_mut().find(|(_, c)| is_meant(c)) else { return };
         let op = *op;
         create.cancelled = true;
@@ -164,7 +191,9 @@ impl BarrierCoordinator {
     pub(super) fn created(&mut self, op: OpId, outcome: ChangeOutcome) {
         let id = match outcome {
             ChangeOutcome::Created(id) => id,
-            ChangeOutcome::Rejected(rejection) => return self.end_create(op, Err(rejection.to_error())),
+            ChangeOutcome::Rejected(rejection) => {
+                return self.end_create(op, Err(rejection.to_error()));
+            }
             ChangeOutcome::Done | ChangeOutcome::Registered(_) => {
                 return self.end_create(op, Err(Error::internal("CREATE returned no relation ID")));
             }
@@ -183,7 +212,10 @@ impl BarrierCoordinator {
             create.job = Some(job_id);
             create.state = own.map_or(CreateState::Waiting, CreateState::Starting);
             let ticket = create.ticket.take_if(|_| self.catalog.is_background(id));
-            self.effects.extend(ticket.map(|ticket| CoordinatorEffect::Reply { ticket, result: Ok(MetaReply::Created(id)) }));
+            self.effects.extend(ticket.map(|ticket| CoordinatorEffect::Reply {
+                ticket,
+                result: Ok(MetaReply::Created(id)),
+            }));
             if create.cancelled {
                 let token = create.token;
                 self.cancel_create(token);
@@ -192,7 +224,8 @@ impl BarrierCoordinator {
     }
 
     pub(super) fn advance_ddl(&mut self) {
-        let creates: Vec<OpId> = self.creates.keys().copied().filter(|_| self.stopping.is_none()).collect();
+        let creates: Vec<OpId> =
+            self.creates.keys().copied().filter(|_| self.stopping.is_none()).collect();
         for op in creates {
             self.advance_create(op);
         }
@@ -215,7 +248,9 @@ impl BarrierCoordinator {
             CreateState::Waiting => match self.lockable_domains(op) {
                 Err(error) => self.abandon(op, error),
                 Ok(Some(domains)) => self.lock(op, domains),
-                Ok(None) if create.deadline_us <= self.now.mono_us => self.abandon(op, not_running()),
+                Ok(None) if create.deadline_us <= self.now.mono_us => {
+                    self.abandon(op, not_running())
+                }
                 Ok(None) => {}
             },
             CreateState::Draining(domains) => {
@@ -231,8 +266,13 @@ impl BarrierCoordinator {
                 }
             }
             CreateState::Starting(id) => {
-                let Some(job) = create.job.filter(|_| self.domains.get(id).is_some_and(|d| d.is_running())) else { return };
-                let change = MetaChange::SetJobStatus { jobs: vec![job], status: JobStatus::Running };
+                let Some(job) =
+                    create.job.filter(|_| self.domains.get(id).is_some_and(|d| d.is_running()))
+                else {
+                    return;
+                };
+                let change =
+                    MetaChange::SetJobStatus { jobs: vec![job], status: JobStatus::Running };
                 self.pending.push((change, ChangeOrigin::Activate(op)));
                 self.set_create(op, CreateState::Activating);
             }
@@ -258,10 +298,12 @@ impl BarrierCoordinator {
         let Some(job) = self.creates.get(&op).and_then(|c| c.job) else { return Ok(None) };
         let mut domains = BTreeSet::new();
         for upstream in self.upstream(job) {
-            let state = self
-                .jobs
-                .get(&upstream)
-                .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "an upstream relation was dropped concurrently"))?;
+            let state = self.jobs.get(&upstream).ok_or_else(|| {
+                Error::user(
+                    SqlState::UNDEFINED_TABLE,
+                    "an upstream relation was dropped concurrently",
+                )
+            })?;
             if let Some(reason) = &state.quarantined {
                 return Err(quarantined("an upstream relation is quarantined", reason));
             }
@@ -273,7 +315,13 @@ impl BarrierCoordinator {
     /// Whether domains may be locked now.
     pub(super) fn are_free(&self, domains: &BTreeSet<DomainId>) -> bool {
         let free = |id: &DomainId| {
-            self.domains.get(id).is_some_and(|d| d.is_running() && d.locked.is_none() && d.dropping.is_empty() && !d.split && d.builds == 0)
+            self.domains.get(id).is_some_and(|d| {
+                d.is_running()
+                    && d.locked.is_none()
+                    && d.dropping.is_empty()
+                    && !d.split
+                    && d.builds == 0
+            })
         };
         !domains.is_empty() && domains.iter().all(free)
     }
@@ -303,24 +351,39 @@ impl BarrierCoordinator {
 
     fn build_job(&mut self, op: OpId, id: DomainId) {
         let Some(job) = self.creates.get(&op).and_then(|c| c.job) else { return };
-        let (Some(domain), Some(state)) = (self.domains.get_mut(&id), self.jobs.get_mut(&job)) else { return };
+        let (Some(domain), Some(state)) = (self.domains.get_mut(&id), self.jobs.get_mut(&job))
+        else {
+            return;
+        };
         domain.jobs.insert(job);
         domain.joining = Some(job);
         domain.builds += 1;
         state.domain = Some(id);
         let attempt = domain.attempt;
-        let jobs =
-            vec![BuildJob { job: state.job.clone(), state_epoch: Epoch::ZERO, generation: state.generation, differences: Vec::new() }];
+        let jobs = vec![BuildJob {
+            job: state.job.clone(),
+            state_epoch: Epoch::ZERO,
+            generation: state.generation,
+            differences: Vec::new(),
+        }];
         self.set_create(op, CreateState::Building(id));
         self.send_build(BuildTarget::Job(op), id, attempt, jobs);
     }
 
     pub(super) fn job_built(&mut self, op: OpId, id: DomainId, result: Result<()>) {
-        let is_background = self.creates.get(&op).and_then(|c| c.job).is_some_and(|job| self.catalog.is_background(job.into()));
+        let is_background = self
+            .creates
+            .get(&op)
+            .and_then(|c| c.job)
+            .is_some_and(|job| self.catalog.is_background(job.into()));
         let is_unwanted = self.creates.get(&op).is_some_and(|c| c.cancelled);
         match if is_unwanted { Err(cancelled()) } else { result } {
             Ok(()) => self.set_create(op, CreateState::Attaching),
-            Err(error) if is_background && error.kind() == eddyline_types::ErrorKind::Unavailable => self.fail_domain(id, None, error),
+            Err(error)
+                if is_background && error.kind() == eddyline_types::ErrorKind::Unavailable =>
+            {
+                self.fail_domain(id, None, error)
+            }
             Err(error) => {
                 self.unlock(id, op);
                 let Some(job) = self.creates.get(&op).and_then(|c| c.job) else { return };
@@ -354,7 +417,8 @@ impl BarrierCoordinator {
         self.set_create(op, CreateState::Backfilling);
         let Some(job) = self.creates.get(&op).and_then(|c| c.job) else { return };
         let Some(state) = self.jobs.get(&job) else { return };
-        let (domain, nothing_to_fill) = (state.domain, state.job.graph.backfills().next().is_none());
+        let (domain, nothing_to_fill) =
+            (state.domain, state.job.graph.backfills().next().is_none());
         if let Some(domain) = self.domain_of(job) {
             domain.locked = None;
             domain.creating_rounds = 0;
@@ -387,7 +451,8 @@ impl BarrierCoordinator {
         if self.creates.get(&op).is_some_and(|create| !create.cancelled) {
             self.record_failure(job, &error);
         }
-        self.pending.push((MetaChange::DropRelations { ids: vec![job.into()] }, ChangeOrigin::Abandon(op)));
+        self.pending
+            .push((MetaChange::DropRelations { ids: vec![job.into()] }, ChangeOrigin::Abandon(op)));
         self.frontiers_changed = true;
         self.set_create(op, CreateState::Abandoning(error));
     }
@@ -461,7 +526,9 @@ impl BarrierCoordinator {
         if let ChangeOutcome::Rejected(rejection) = outcome {
             let ticket = drop.ticket;
             self.drops.remove(&op);
-            return ticket.into_iter().for_each(|ticket| self.reply(ticket, Err(rejection.to_error())));
+            return ticket
+                .into_iter()
+                .for_each(|ticket| self.reply(ticket, Err(rejection.to_error())));
         }
         drop.committed = true;
         let jobs = drop.jobs.clone();
@@ -485,7 +552,8 @@ impl BarrierCoordinator {
     }
 
     fn is_resetting(&self, job: JobId) -> bool {
-        let create = self.jobs.get(&job).and_then(|j| j.creating).and_then(|op| self.creates.get(&op));
+        let create =
+            self.jobs.get(&job).and_then(|j| j.creating).and_then(|op| self.creates.get(&op));
         create.is_some_and(|c| matches!(c.state, CreateState::Resetting(_)))
     }
 
@@ -506,13 +574,17 @@ impl BarrierCoordinator {
             return;
         }
         let Some(op) = self.remove_job(job).and_then(|j| j.creating) else { return };
-        let locked: Vec<DomainId> = self.domains.iter().filter(|(_, d)| d.locked == Some(op)).map(|(id, _)| *id).collect();
+        let locked: Vec<DomainId> =
+            self.domains.iter().filter(|(_, d)| d.locked == Some(op)).map(|(id, _)| *id).collect();
         for id in locked {
             self.unlock(id, op);
         }
         let error = match self.creates.get(&op) {
             Some(create) if create.cancelled => cancelled(),
-            _ => Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped while it was being created"),
+            _ => Error::user(
+                SqlState::UNDEFINED_TABLE,
+                "the relation was dropped while it was being created",
+            ),
         };
         self.end_create(op, Err(error));
     }
@@ -533,7 +605,12 @@ impl BarrierCoordinator {
         }
         self.frontiers_changed = true;
         if empty && let Some(domain) = self.domains.remove(&id) {
-            let tickets: Vec<ReplyTicket> = domain.checkpoints.into_iter().flat_map(|c| c.tickets).chain(domain.request_tickets).collect();
+            let tickets: Vec<ReplyTicket> = domain
+                .checkpoints
+                .into_iter()
+                .flat_map(|c| c.tickets)
+                .chain(domain.request_tickets)
+                .collect();
             self.part_done(&tickets, None);
         }
         // `advance_ddl` has run for this event already: answer the statements now.
@@ -546,6 +623,10 @@ fn cancelled() -> Error {
 }
 
 pub(super) fn not_running() -> Error {
-    Error::new(eddyline_types::ErrorKind::Unavailable, SqlState::NOT_IN_PREREQUISITE_STATE, "upstream relations are not running")
-        .with_hint("See eddy_catalog.jobs for the cause, and try again.")
+    Error::new(
+        eddyline_types::ErrorKind::Unavailable,
+        SqlState::NOT_IN_PREREQUISITE_STATE,
+        "upstream relations are not running",
+    )
+    .with_hint("See eddy_catalog.jobs for the cause, and try again.")
 }

@@ -11,11 +11,23 @@ use std::collections::BTreeSet;
 impl BarrierCoordinator {
     pub(super) fn operator_failed(&mut self, attempt: u64, job: JobId, error: Error) {
         let Some(id) = self.jobs.get(&job).and_then(|j| j.domain) else { return };
-        let Some(domain) = self.domains.get(&id).filter(|d| d.attempts.contains(&attempt) && !d.dropping.contains(&job)) else { return };
-        let cut = &placement::downstream(&domain.jobs, job, |j| self.upstream(j)) - &domain.dropping;
+        let Some(domain) = self
+            .domains
+            .get(&id)
+            .filter(|d| d.attempts.contains(&attempt) && !d.dropping.contains(&job))
+        else {
+            return;
+        };
+        let cut =
+            &placement::downstream(&domain.jobs, job, |j| self.upstream(j)) - &domain.dropping;
         let is_joining = domain.joining.is_some_and(|joining| cut.contains(&joining));
         let is_tentative = self.rewired_catalog(id).is_some();
-        if is_tentative || !domain.is_running() || error.kind() == ErrorKind::Unavailable || is_joining || self.is_needed_by_create(&cut) {
+        if is_tentative
+            || !domain.is_running()
+            || error.kind() == ErrorKind::Unavailable
+            || is_joining
+            || self.is_needed_by_create(&cut)
+        {
             return self.fail_domain(id, Some(job), error);
         }
         for (_, state) in self.jobs.iter_mut().filter(|(job, _)| cut.contains(job)) {
@@ -36,13 +48,23 @@ impl BarrierCoordinator {
     /// Whether a CREATE is about to attach to one of these jobs, or about to make one of them visible.
     fn is_needed_by_create(&self, cut: &BTreeSet<JobId>) -> bool {
         let mut creating = self.jobs.iter().filter(|(_, state)| state.creating.is_some());
-        creating.any(|(job, state)| if cut.contains(job) { state.backfilled.is_some() } else { !state.upstream.is_disjoint(cut) })
+        creating.any(|(job, state)| {
+            if cut.contains(job) {
+                state.backfilled.is_some()
+            } else {
+                !state.upstream.is_disjoint(cut)
+            }
+        })
     }
 
     /// The shards of a job have ended. Returns `false` if it was dropped and not detached.
     pub(super) fn finish_detach(&mut self, job: JobId) -> bool {
         let exists = self.catalog.jobs.contains_key(&job);
-        let Some(state) = self.jobs.get_mut(&job).filter(|state| exists && state.quarantined.is_some()) else { return false };
+        let Some(state) =
+            self.jobs.get_mut(&job).filter(|state| exists && state.quarantined.is_some())
+        else {
+            return false;
+        };
         state.domain = None;
         if let (Some(op), Some(error)) = (state.creating, state.rolled_back_by.clone()) {
             self.abandon(op, error);

@@ -185,7 +185,8 @@ impl BarrierDomain {
 
     /// A checkpoint is between its barrier and its commit.
     pub fn checkpoint_in_flight(&self) -> bool {
-        !self.checkpoints.is_empty() || self.collecting.as_ref().is_some_and(|c| c.kind == BarrierKind::Checkpoint)
+        !self.checkpoints.is_empty()
+            || self.collecting.as_ref().is_some_and(|c| c.kind == BarrierKind::Checkpoint)
     }
 
     /// Start of the wait for an upload; `None` while stalled.
@@ -196,12 +197,19 @@ impl BarrierDomain {
 
     /// The barrier that a job has not passed yet.
     pub fn uncollected_epoch(&self, job: JobId) -> Option<Epoch> {
-        self.collecting.as_ref().filter(|barrier| barrier.jobs.binary_search(&job).is_ok()).map(|barrier| barrier.epoch)
+        self.collecting
+            .as_ref()
+            .filter(|barrier| barrier.jobs.binary_search(&job).is_ok())
+            .map(|barrier| barrier.epoch)
     }
 
     /// Whether a checkpoint on its way includes a job's epoch.
     pub fn is_checkpointing(&self, job: JobId, epoch: Epoch) -> bool {
-        let collecting = self.collecting.iter().filter(|c| c.kind == BarrierKind::Checkpoint).map(|c| (c.epoch, &c.jobs));
+        let collecting = self
+            .collecting
+            .iter()
+            .filter(|c| c.kind == BarrierKind::Checkpoint)
+            .map(|c| (c.epoch, &c.jobs));
         collecting
             .chain(self.checkpoints.iter().map(|c| (c.epoch, &c.jobs)))
             .any(|(at, jobs)| at >= epoch && jobs.binary_search(&job).is_ok())
@@ -224,7 +232,11 @@ impl BarrierDomain {
             checkpoints_in_flight: self.checkpoints.len(),
             failures: self.failures,
             skipped,
-            last_error: self.stalled.as_ref().or(self.last_error.as_ref().map(|(_, e)| e)).map(Error::to_string),
+            last_error: self
+                .stalled
+                .as_ref()
+                .or(self.last_error.as_ref().map(|(_, e)| e))
+                .map(Error::to_string),
         }
     }
 }
@@ -271,7 +283,12 @@ pub(super) enum EpochOutcome {
 }
 
 impl JobState {
-    pub fn new(job: Arc<Job>, upstream: BTreeSet<JobId>, committed: Epoch, generation: u64) -> Self {
+    pub fn new(
+        job: Arc<Job>,
+        upstream: BTreeSet<JobId>,
+        committed: Epoch,
+        generation: u64,
+    ) -> Self {
         JobState {
             tables: job.graph.tables.iter().map(|t| t.id).collect(),
             job,
@@ -295,7 +312,11 @@ impl JobState {
         self.committed = epoch;
         self.frontier.committed = epoch;
         self.frontier.collected = self.frontier.collected.max(epoch);
-        note_end(&mut self.ends, self.proposed.map_or(self.generation, |(generation, _)| generation), epoch);
+        note_end(
+            &mut self.ends,
+            self.proposed.map_or(self.generation, |(generation, _)| generation),
+            epoch,
+        );
         self.proposed.take_if(|(_, newest)| *newest <= epoch);
     }
 
@@ -304,9 +325,13 @@ impl JobState {
         let end = self.ends.iter().find(|(of, _)| *of == generation).map(|(_, end)| *end);
         match end {
             Some(end) if epoch <= end => EpochOutcome::Durable,
-            _ if self.proposed.is_some_and(|(of, newest)| of == generation && epoch <= newest) => EpochOutcome::Proposed,
+            _ if self.proposed.is_some_and(|(of, newest)| of == generation && epoch <= newest) => {
+                EpochOutcome::Proposed
+            }
             _ if generation == self.generation => EpochOutcome::Pending,
-            None if self.ends.len() == KEPT_GENERATIONS && self.ends.first().is_some_and(|(oldest, _)| generation < *oldest) => {
+            None if self.ends.len() == KEPT_GENERATIONS
+                && self.ends.first().is_some_and(|(oldest, _)| generation < *oldest) =>
+            {
                 EpochOutcome::Unknown
             }
             _ => EpochOutcome::RolledBack,

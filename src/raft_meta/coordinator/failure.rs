@@ -6,7 +6,9 @@
 use super::commit::ChangeOrigin;
 use super::domain::{BarrierDomain, DomainPhase, JobState};
 use super::waiters::rolled_back;
-use super::{BarrierCoordinator, BuildTarget, CoordinatorEffect, MetaReply, MetricSample, ShutdownPhase};
+use super::{
+    BarrierCoordinator, BuildTarget, CoordinatorEffect, MetaReply, MetricSample, ShutdownPhase,
+};
 use crate::command::MetaChange;
 use crate::placement;
 use eddyline_protocol::JobStatus;
@@ -40,8 +42,14 @@ impl BarrierCoordinator {
     fn roll_back(&mut self, id: DomainId, job: Option<JobId>, error: Error, counts: bool) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
         match domain.phase {
-            DomainPhase::Building | DomainPhase::Built | DomainPhase::Starting | DomainPhase::Running => {}
-            DomainPhase::Waiting { .. } | DomainPhase::Failing | DomainPhase::Resetting | DomainPhase::Settling => return,
+            DomainPhase::Building
+            | DomainPhase::Built
+            | DomainPhase::Starting
+            | DomainPhase::Running => {}
+            DomainPhase::Waiting { .. }
+            | DomainPhase::Failing
+            | DomainPhase::Resetting
+            | DomainPhase::Settling => return,
         }
         tracing::warn!(domain = id.0, job = job.map(|j| j.0), %error, "domain failed, rolling back");
         domain.failures += u32::from(counts);
@@ -89,7 +97,11 @@ impl BarrierCoordinator {
 
     pub(super) fn build_done(&mut self, target: BuildTarget, result: Result<()>) {
         let id = match target {
-            BuildTarget::Domain(id, attempt) if self.domains.get(&id).is_some_and(|d| d.attempt == attempt) => id,
+            BuildTarget::Domain(id, attempt)
+                if self.domains.get(&id).is_some_and(|d| d.attempt == attempt) =>
+            {
+                id
+            }
             BuildTarget::Job(op) => match self.creates.get(&op).and_then(|c| c.building()) {
                 Some(id) => id,
                 None => return,
@@ -110,14 +122,20 @@ impl BarrierCoordinator {
                 domain.phase = DomainPhase::Built;
                 domain.since_us = self.now.mono_us;
             }
-            (BuildTarget::Domain(..) | BuildTarget::Shutdown, Err(error)) => self.fail_domain(id, None, error),
+            (BuildTarget::Domain(..) | BuildTarget::Shutdown, Err(error)) => {
+                self.fail_domain(id, None, error)
+            }
         }
     }
 
     pub(super) fn reset_done(&mut self, target: BuildTarget) {
         match target {
             BuildTarget::Domain(id, attempt) => {
-                if let Some(domain) = self.domains.get_mut(&id).filter(|d| d.attempt == attempt && d.phase == DomainPhase::Resetting) {
+                if let Some(domain) = self
+                    .domains
+                    .get_mut(&id)
+                    .filter(|d| d.attempt == attempt && d.phase == DomainPhase::Resetting)
+                {
                     domain.phase = DomainPhase::Settling;
                     if !self.keep_rewiring_domain(id) {
                         self.settle(id);
@@ -126,7 +144,9 @@ impl BarrierCoordinator {
             }
             BuildTarget::Job(op) => self.job_reset(op),
             BuildTarget::Shutdown => {
-                if let Some(ShutdownPhase::Resetting(ticket)) = self.stopping.replace(ShutdownPhase::Stopped) {
+                if let Some(ShutdownPhase::Resetting(ticket)) =
+                    self.stopping.replace(ShutdownPhase::Stopped)
+                {
                     self.reply(ticket, Ok(MetaReply::Done));
                 }
             }
@@ -134,7 +154,12 @@ impl BarrierCoordinator {
     }
 
     pub(super) fn settle_all(&mut self) {
-        let ids: Vec<DomainId> = self.domains.marked().filter(|(_, d)| d.phase == DomainPhase::Settling).map(|(id, _)| *id).collect();
+        let ids: Vec<DomainId> = self
+            .domains
+            .marked()
+            .filter(|(_, d)| d.phase == DomainPhase::Settling)
+            .map(|(id, _)| *id)
+            .collect();
         for id in ids {
             self.settle(id);
         }
@@ -158,14 +183,22 @@ impl BarrierCoordinator {
             domain.jobs.remove(&job);
             self.forget_dropped(job);
         }
-        let (culprit, error) = domain.last_error.clone().unwrap_or_else(|| (None, Error::internal("unknown failure")));
+        let (culprit, error) =
+            domain.last_error.clone().unwrap_or_else(|| (None, Error::internal("unknown failure")));
         for job in domain.jobs.clone() {
             // Once `Running` is proposed, others may read the job, so it is treated as an ordinary failed job.
             let creating = self.jobs.get(&job).and_then(|s| s.creating);
-            if let Some(op) = creating.filter(|op| !self.creates.get(op).is_some_and(|c| c.is_activating())) {
+            if let Some(op) =
+                creating.filter(|op| !self.creates.get(op).is_some_and(|c| c.is_activating()))
+            {
                 // If no job is blamed, the new one is the likely cause.
-                let is_suspect = culprit.map_or(domain.failures > 0, |culprit| culprit == job && error.kind() != ErrorKind::Unavailable);
-                if is_suspect || domain.failures >= self.config.max_failures || !self.continue_create(op, job) {
+                let is_suspect = culprit.map_or(domain.failures > 0, |culprit| {
+                    culprit == job && error.kind() != ErrorKind::Unavailable
+                });
+                if is_suspect
+                    || domain.failures >= self.config.max_failures
+                    || !self.continue_create(op, job)
+                {
                     domain.jobs.remove(&job);
                     self.abandon(op, error.clone());
                 }
@@ -177,7 +210,10 @@ impl BarrierCoordinator {
                 None => domain.jobs.clone(),
             };
             self.quarantine(&cut, &error);
-            self.jobs.iter_mut().filter(|(job, _)| cut.contains(job)).for_each(|(_, state)| state.domain = None);
+            self.jobs
+                .iter_mut()
+                .filter(|(job, _)| cut.contains(job))
+                .for_each(|(_, state)| state.domain = None);
             domain.jobs.retain(|j| !cut.contains(j));
             domain.failures = 0;
         }
@@ -190,10 +226,14 @@ impl BarrierCoordinator {
     fn wait_for_rebuild(&mut self, id: DomainId, old: &BarrierDomain) {
         let tries = old.failures + old.outages;
         // A job's own failure will recur: retry quickly, so that it is quarantined and the rest of the domain resumes soon.
-        let is_own_fault = old.last_error.as_ref().is_some_and(|(job, e)| job.is_some() && e.kind() != ErrorKind::Unavailable);
+        let is_own_fault = old
+            .last_error
+            .as_ref()
+            .is_some_and(|(job, e)| job.is_some() && e.kind() != ErrorKind::Unavailable);
         let growth = if is_own_fault { 1 } else { 2 };
         let first_ms = if is_own_fault { OWN_BACKOFF_MS } else { BACKOFF_MS };
-        let backoff_ms = (first_ms << (growth * tries.saturating_sub(1).min(8))).min(MAX_BACKOFF_MS);
+        let backoff_ms =
+            (first_ms << (growth * tries.saturating_sub(1).min(8))).min(MAX_BACKOFF_MS);
         // No backoff for ALTER TABLE or rebalancing.
         let wait_ms = if old.last_error.is_none() { 0 } else { backoff_ms };
         let parts = placement::components(&old.jobs, |j| self.upstream(j));
@@ -227,7 +267,10 @@ impl BarrierCoordinator {
         for (job, state) in self.jobs.iter_mut().filter(|(job, _)| jobs.contains(job)) {
             state.quarantined = Some(error.to_string());
             // A job that is still being created is dropped instead.
-            if state.creating.is_none_or(|op| self.creates.get(&op).is_some_and(|c| c.is_activating())) {
+            if state
+                .creating
+                .is_none_or(|op| self.creates.get(&op).is_some_and(|c| c.is_activating()))
+            {
                 visible.push(*job);
             }
         }
@@ -236,7 +279,8 @@ impl BarrierCoordinator {
         }
         tracing::error!(jobs = ?visible, %error, "jobs are quarantined");
         let status = JobStatus::Quarantined { reason: error.to_string() };
-        self.pending.push((MetaChange::SetJobStatus { jobs: visible, status }, ChangeOrigin::Internal));
+        self.pending
+            .push((MetaChange::SetJobStatus { jobs: visible, status }, ChangeOrigin::Internal));
         self.effects.push(CoordinatorEffect::Observe(MetricSample::Quarantine));
     }
 
@@ -247,7 +291,9 @@ impl BarrierCoordinator {
         }
         let ready_at_us = self.compute_nodes.ready_at_us();
         let Some(domain) = self.domains.get_mut(&id) else { return };
-        let is_due = |until_us: u64| ready_at_us.is_some_and(|ready| ready.max(until_us) <= self.now.mono_us);
+        let is_due = |until_us: u64| {
+            ready_at_us.is_some_and(|ready| ready.max(until_us) <= self.now.mono_us)
+        };
         if !matches!(domain.phase, DomainPhase::Waiting { until_us } if is_due(until_us)) {
             return;
         }
@@ -257,7 +303,13 @@ impl BarrierCoordinator {
         domain.builds = 1;
         domain.phase = DomainPhase::Building;
         domain.since_us = self.now.mono_us;
-        domain.last_epoch = domain.jobs.iter().filter_map(|job| self.jobs.get(job)).map(|state| state.committed).max().unwrap_or_default();
+        domain.last_epoch = domain
+            .jobs
+            .iter()
+            .filter_map(|job| self.jobs.get(job))
+            .map(|state| state.committed)
+            .max()
+            .unwrap_or_default();
         let attempt = domain.attempt;
         let members = domain.jobs.clone();
         let rewired = self.rewired_catalog(id);
@@ -266,7 +318,10 @@ impl BarrierCoordinator {
             job: state.job.clone(),
             state_epoch: state.committed,
             generation: state.generation,
-            differences: rewired.iter().flat_map(|after| self.catalog.input_differences(after, state.job.id.into())).collect(),
+            differences: rewired
+                .iter()
+                .flat_map(|after| self.catalog.input_differences(after, state.job.id.into()))
+                .collect(),
         };
         let jobs = members.iter().filter_map(|job| self.jobs.get(job)).map(build).collect();
         self.send_build(BuildTarget::Domain(id, attempt), id, attempt, jobs);
@@ -284,10 +339,12 @@ impl BarrierCoordinator {
             let error = Error::cancelled("a dropped job did not end in time");
             self.roll_back(id, None, error, false);
         } else if domain.collecting.as_ref().is_some_and(|c| c.injected_us + limit_us <= now_us) {
-            let error = Error::unavailable(format!("a barrier did not pass all shards within {seconds} s"));
+            let error =
+                Error::unavailable(format!("a barrier did not pass all shards within {seconds} s"));
             self.roll_back(id, None, error, true);
         } else if domain.upload_since_us().is_some_and(|since| since + limit_us <= now_us) {
-            let error = Error::unavailable(format!("a checkpoint was not uploaded within {seconds} s"));
+            let error =
+                Error::unavailable(format!("a checkpoint was not uploaded within {seconds} s"));
             self.roll_back(id, None, error, true);
         }
     }
@@ -300,15 +357,25 @@ impl BarrierCoordinator {
                 self.compute_nodes.ready_at_us().map(|ready| ready.max(until_us))
             }
             DomainPhase::Waiting { .. } => None,
-            DomainPhase::Building | DomainPhase::Built | DomainPhase::Failing | DomainPhase::Resetting | DomainPhase::Settling => None,
+            DomainPhase::Building
+            | DomainPhase::Built
+            | DomainPhase::Failing
+            | DomainPhase::Resetting
+            | DomainPhase::Settling => None,
             DomainPhase::Starting | DomainPhase::Running => {
                 let limit_us = self.config.barrier_timeout_ms * 1000;
                 let collect = domain.collecting.as_ref().map(|c| c.injected_us + limit_us);
                 let upload = domain.upload_since_us().map(|since| since + limit_us);
                 let drop = domain.dropping_since_us.map(|since| since + DROP_TIMEOUT_US);
-                let idle = domain.collecting.is_none() && !domain.hold && domain.is_running() && self.stopping.is_none();
+                let idle = domain.collecting.is_none()
+                    && !domain.hold
+                    && domain.is_running()
+                    && self.stopping.is_none();
                 let barrier = if idle { self.barrier_due_us(id) } else { None };
-                [collect, upload, drop, barrier, domain.group.delayed_until_us(self.now.mono_us)].into_iter().flatten().min()
+                [collect, upload, drop, barrier, domain.group.delayed_until_us(self.now.mono_us)]
+                    .into_iter()
+                    .flatten()
+                    .min()
             }
         }
     }

@@ -60,7 +60,10 @@ impl GateState {
     /// The domain, while the commit can still be aborted.
     fn held(&self) -> Option<DomainId> {
         match self {
-            GateState::Draining(id) | GateState::Restarting(id) | GateState::Open(id) | GateState::Closed(id, _) => Some(*id),
+            GateState::Draining(id)
+            | GateState::Restarting(id)
+            | GateState::Open(id)
+            | GateState::Closed(id, _) => Some(*id),
             GateState::Waiting | GateState::Proposed(_) => None,
         }
     }
@@ -100,7 +103,12 @@ impl BarrierCoordinator {
     }
 
     /// `changes` of `None` aborts the commit.
-    pub(super) fn close_gate(&mut self, ticket: ReplyTicket, token: u64, changes: Option<Vec<CatalogChange>>) {
+    pub(super) fn close_gate(
+        &mut self,
+        ticket: ReplyTicket,
+        token: u64,
+        changes: Option<Vec<CatalogChange>>,
+    ) {
         let found = self.gates.iter_mut().find(|(_, gate)| gate.token == token);
         match (found, changes) {
             (Some((_, gate @ GateOp { state: GateState::Open(_), .. })), Some(changes)) => {
@@ -123,8 +131,11 @@ impl BarrierCoordinator {
 
     /// Renews the deadlines of a gate and of those that wait behind it.
     pub(super) fn extend_gate(&mut self, ticket: ReplyTicket, token: u64) {
-        if let Some(id) = self.gates.values().find(|gate| gate.token == token).and_then(|gate| gate.state.held()) {
-            let is_member = |job: &JobId| self.jobs.get(job).is_some_and(|job| job.domain == Some(id));
+        if let Some(id) =
+            self.gates.values().find(|gate| gate.token == token).and_then(|gate| gate.state.held())
+        {
+            let is_member =
+                |job: &JobId| self.jobs.get(job).is_some_and(|job| job.domain == Some(id));
             for gate in self.gates.values_mut().filter(|gate| gate.jobs.iter().any(is_member)) {
                 gate.deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
             }
@@ -144,9 +155,19 @@ impl BarrierCoordinator {
     /// After a barrier: asks for the next one while differences are unfinished. A job reports their end as that of a backfill.
     pub(super) fn pace_differences(&mut self, id: DomainId, backfilled: &[JobId]) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
-        let Some(gate) = domain.locked.and_then(|op| self.gates.get_mut(&op)).filter(|gate| !gate.unfinished.is_empty()) else { return };
+        let Some(gate) = domain
+            .locked
+            .and_then(|op| self.gates.get_mut(&op))
+            .filter(|gate| !gate.unfinished.is_empty())
+        else {
+            return;
+        };
         gate.unfinished.retain(|job| {
-            !backfilled.contains(job) && self.jobs.get(job).is_some_and(|job| job.quarantined.is_none() && job.creating.is_none())
+            !backfilled.contains(job)
+                && self
+                    .jobs
+                    .get(job)
+                    .is_some_and(|job| job.quarantined.is_none() && job.creating.is_none())
         });
         domain.hold = false;
         domain.eager = true;
@@ -156,11 +177,16 @@ impl BarrierCoordinator {
 
     /// Whether new rows would have to wait in memory for a difference.
     pub(super) fn has_unfinished_differences(&self, domain: &BarrierDomain) -> bool {
-        domain.locked.and_then(|op| self.gates.get(&op)).is_some_and(|gate| !gate.unfinished.is_empty())
+        domain
+            .locked
+            .and_then(|op| self.gates.get(&op))
+            .is_some_and(|gate| !gate.unfinished.is_empty())
     }
 
     pub(super) fn gate_deadline_us(&self) -> Option<u64> {
-        let waits = |gate: &&GateOp| matches!(gate.state, GateState::Waiting | GateState::Draining(_) | GateState::Open(_));
+        let waits = |gate: &&GateOp| {
+            matches!(gate.state, GateState::Waiting | GateState::Draining(_) | GateState::Open(_))
+        };
         self.gates.values().filter(waits).map(|gate| gate.deadline_us).min()
     }
 
@@ -178,7 +204,11 @@ impl BarrierCoordinator {
             GateState::Proposed(_) => return Ok(()),
             _ if self.stopping.is_some() => return Err(shutting_down()),
             GateState::Closed(..) => return Ok(()),
-            GateState::Restarting(id) if self.domains.get(&id).is_none_or(|domain| !domain.is_running()) => return Ok(()),
+            GateState::Restarting(id)
+                if self.domains.get(&id).is_none_or(|domain| !domain.is_running()) =>
+            {
+                return Ok(());
+            }
             GateState::Restarting(_) if !gate.unfinished.is_empty() => return Ok(()),
             GateState::Restarting(id) => self.admit_rows(op, id),
             _ if gate.deadline_us <= self.now.mono_us => return Err(not_running()),
@@ -192,9 +222,19 @@ impl BarrierCoordinator {
                 domain.last_checkpoint |= !domain.is_gated;
                 GateState::Draining(id)
             }
-            GateState::Draining(id) if self.domains.get(&id).is_none_or(|domain| domain.checkpoint_in_flight()) => return Ok(()),
-            GateState::Draining(id) if gate.rewiring.is_empty() && !gate.spills => self.admit_rows(op, id),
-            GateState::Draining(id) if self.domains.get(&id).is_none_or(|d| d.last_checkpoint || !d.drained()) => return Ok(()),
+            GateState::Draining(id)
+                if self.domains.get(&id).is_none_or(|domain| domain.checkpoint_in_flight()) =>
+            {
+                return Ok(());
+            }
+            GateState::Draining(id) if gate.rewiring.is_empty() && !gate.spills => {
+                self.admit_rows(op, id)
+            }
+            GateState::Draining(id)
+                if self.domains.get(&id).is_none_or(|d| d.last_checkpoint || !d.drained()) =>
+            {
+                return Ok(());
+            }
             GateState::Draining(id) if gate.rewiring.is_empty() => {
                 if let Some(domain) = self.domains.get_mut(&id) {
                     domain.hold = false;
@@ -204,9 +244,13 @@ impl BarrierCoordinator {
             }
             GateState::Draining(id) => {
                 let rewired = self.with_rewired_plans(&gate.rewiring)?;
-                let is_rewired = |job: &JobId| gate.spills && rewired.jobs.get(job) != self.catalog.jobs.get(job);
+                let is_rewired = |job: &JobId| {
+                    gate.spills && rewired.jobs.get(job) != self.catalog.jobs.get(job)
+                };
                 let unfinished = gate.jobs.iter().copied().filter(is_rewired).collect();
-                self.gates.entry(op).and_modify(|gate| (gate.rewired, gate.unfinished) = (Some(rewired), unfinished));
+                self.gates.entry(op).and_modify(|gate| {
+                    (gate.rewired, gate.unfinished) = (Some(rewired), unfinished)
+                });
                 self.restart_domain(id);
                 GateState::Restarting(id)
             }
@@ -218,7 +262,9 @@ impl BarrierCoordinator {
 
     /// A rewired domain gets no barrier until the transaction writes, so that its rows and the differences are one epoch.
     pub(super) fn release_for_write(&mut self, job: JobId) {
-        for gate in self.gates.values().filter(|gate| gate.rewired.is_some() && gate.jobs.contains(&job)) {
+        for gate in
+            self.gates.values().filter(|gate| gate.rewired.is_some() && gate.jobs.contains(&job))
+        {
             if let GateState::Open(id) = gate.state
                 && let Some(domain) = self.domains.get_mut(&id)
             {
@@ -231,7 +277,11 @@ impl BarrierCoordinator {
     fn admit_rows(&mut self, op: OpId, id: DomainId) -> GateState {
         if let Some(gate) = self.gates.get_mut(&op) {
             gate.deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
-            let generations = gate.jobs.iter().filter_map(|job| Some((*job, self.jobs.get(job)?.generation))).collect();
+            let generations = gate
+                .jobs
+                .iter()
+                .filter_map(|job| Some((*job, self.jobs.get(job)?.generation)))
+                .collect();
             self.answer_gate(op, Ok(MetaReply::Generations(generations)));
         }
         GateState::Open(id)
@@ -243,7 +293,8 @@ impl BarrierCoordinator {
         let mut catalog = Catalog::clone(&self.catalog);
         for change in changes {
             if let CatalogChange::Rewire { relation, .. } = change
-                && let Some((relation, job)) = after.relations.get(&relation.id).zip(after.jobs.get(&relation.id.into()))
+                && let Some((relation, job)) =
+                    after.relations.get(&relation.id).zip(after.jobs.get(&relation.id.into()))
             {
                 catalog.relations.insert(relation.id, relation.clone());
                 catalog.jobs.insert(job.id, job.clone());
@@ -259,11 +310,21 @@ impl BarrierCoordinator {
 
     /// Schedules the rebuild of a domain that was reset for rewiring: whole, locked and gated. Returns `false` for any other domain.
     pub(super) fn keep_rewiring_domain(&mut self, id: DomainId) -> bool {
-        let Some(old) = self.rewired_catalog(id).and_then(|_| self.domains.remove(&id)) else { return false };
+        let Some(old) = self.rewired_catalog(id).and_then(|_| self.domains.remove(&id)) else {
+            return false;
+        };
         let BarrierDomain { jobs, locked, dropping, request_tickets, .. } = old;
         self.domains.insert(
             id,
-            BarrierDomain { locked, dropping, request_tickets, is_gated: true, hold: true, split: true, ..BarrierDomain::new(jobs) },
+            BarrierDomain {
+                locked,
+                dropping,
+                request_tickets,
+                is_gated: true,
+                hold: true,
+                split: true,
+                ..BarrierDomain::new(jobs)
+            },
         );
         true
     }
@@ -272,8 +333,9 @@ impl BarrierCoordinator {
     fn free_domain(&self, gate: &GateOp) -> Result<Option<DomainId>> {
         let mut domains = BTreeSet::new();
         for job in &gate.jobs {
-            let state =
-                self.jobs.get(job).ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "a table of the transaction was dropped"))?;
+            let state = self.jobs.get(job).ok_or_else(|| {
+                Error::user(SqlState::UNDEFINED_TABLE, "a table of the transaction was dropped")
+            })?;
             if let Some(reason) = &state.quarantined {
                 return Err(quarantined("a table of the transaction is quarantined", reason));
             }
@@ -287,8 +349,13 @@ impl BarrierCoordinator {
             ));
         }
         // The changes may set a parallelism, which a backfill cannot follow.
-        let creates = |id: &DomainId| self.jobs.values().any(|job| job.domain == Some(*id) && job.creating.is_some());
-        Ok(domains.first().copied().filter(|id| self.are_free(&domains) && !(gate.restarts && creates(id))))
+        let creates = |id: &DomainId| {
+            self.jobs.values().any(|job| job.domain == Some(*id) && job.creating.is_some())
+        };
+        Ok(domains
+            .first()
+            .copied()
+            .filter(|id| self.are_free(&domains) && !(gate.restarts && creates(id))))
     }
 
     fn answer_gate(&mut self, op: OpId, result: Result<MetaReply>) {
@@ -317,28 +384,58 @@ impl BarrierCoordinator {
     /// The gate's domain has failed.
     pub(super) fn release_gate(&mut self, op: OpId) {
         if let Some(id) = self.gates.get(&op).and_then(|gate| gate.state.held()) {
-            let error = rolled_back(self.domains.get(&id).and_then(|domain| domain.last_error.as_ref()).map(|(_, error)| error));
+            let error = rolled_back(
+                self.domains
+                    .get(&id)
+                    .and_then(|domain| domain.last_error.as_ref())
+                    .map(|(_, error)| error),
+            );
             self.answer_gate(op, Err(error));
             self.gates.remove(&op);
         }
     }
 
     /// The changes that a domain's next checkpoint carries.
-    pub(super) fn take_gated_changes(&mut self, id: DomainId) -> Option<(OpId, Vec<CatalogChange>)> {
-        let (op, gate) = self.gates.iter_mut().find(|(_, gate)| matches!(gate.state, GateState::Closed(of, _) if of == id))?;
-        let GateState::Closed(_, changes) = std::mem::replace(&mut gate.state, GateState::Proposed(id)) else { return None };
+    pub(super) fn take_gated_changes(
+        &mut self,
+        id: DomainId,
+    ) -> Option<(OpId, Vec<CatalogChange>)> {
+        let (op, gate) = self
+            .gates
+            .iter_mut()
+            .find(|(_, gate)| matches!(gate.state, GateState::Closed(of, _) if of == id))?;
+        let GateState::Closed(_, changes) =
+            std::mem::replace(&mut gate.state, GateState::Proposed(id))
+        else {
+            return None;
+        };
         Some((*op, changes))
     }
 
     /// The checkpoint is committed with the changes, or refused with them.
-    pub(super) fn gate_committed(&mut self, op: OpId, outcome: &ChangeOutcome, dropped: &BTreeSet<JobId>) {
-        let Some(GateOp { ticket: Some(ticket), state: GateState::Proposed(id), restarts, jobs, .. }) = self.gates.remove(&op) else {
+    pub(super) fn gate_committed(
+        &mut self,
+        op: OpId,
+        outcome: &ChangeOutcome,
+        dropped: &BTreeSet<JobId>,
+    ) {
+        let Some(GateOp {
+            ticket: Some(ticket),
+            state: GateState::Proposed(id),
+            restarts,
+            jobs,
+            ..
+        }) = self.gates.remove(&op)
+        else {
             return;
         };
         if let ChangeOutcome::Rejected(rejection) = outcome {
             return self.reply(ticket, Err(rejection.to_error()));
         }
-        let is_held = self.domains.get(&id).is_some_and(|domain| domain.locked == Some(op) && domain.is_running());
+        let is_held = self
+            .domains
+            .get(&id)
+            .is_some_and(|domain| domain.locked == Some(op) && domain.is_running());
         self.unlock(id, op);
         match jobs.difference(dropped).next().filter(|_| restarts && is_held) {
             Some(job) => self.restart_for(ticket, *job, id),

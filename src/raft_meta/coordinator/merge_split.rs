@@ -23,7 +23,8 @@ impl BarrierCoordinator {
             domain.jobs.extend(part.jobs);
             // A table of a transaction may be dropped at any time.
             domain.dropping.extend(part.dropping);
-            domain.dropping_since_us = domain.dropping_since_us.into_iter().chain(part.dropping_since_us).min();
+            domain.dropping_since_us =
+                domain.dropping_since_us.into_iter().chain(part.dropping_since_us).min();
             domain.attempts.extend(part.attempts);
             domain.last_epoch = domain.last_epoch.max(part.last_epoch);
             domain.dirty |= part.dirty;
@@ -49,7 +50,13 @@ impl BarrierCoordinator {
 
     /// After a drop: splits a domain into its connected components, once nothing is in flight.
     pub(super) fn split_if_drained(&mut self, id: DomainId) {
-        let Some(domain) = self.domains.get(&id).filter(|d| d.split && d.locked.is_none() && self.stopping.is_none()) else { return };
+        let Some(domain) = self
+            .domains
+            .get(&id)
+            .filter(|d| d.split && d.locked.is_none() && self.stopping.is_none())
+        else {
+            return;
+        };
         if !matches!(domain.phase, DomainPhase::Running | DomainPhase::Waiting { .. }) {
             return;
         }
@@ -74,11 +81,26 @@ impl BarrierCoordinator {
         // Pending drops must follow their jobs, or those shards would never stop.
         let dropping = std::mem::take(&mut domain.dropping);
         let dropping_since_us = domain.dropping_since_us.take();
-        let share = |jobs: &BTreeSet<JobId>| -> BTreeSet<JobId> { dropping.intersection(jobs).copied().collect() };
+        let share = |jobs: &BTreeSet<JobId>| -> BTreeSet<JobId> {
+            dropping.intersection(jobs).copied().collect()
+        };
         domain.dropping = share(&domain.jobs);
         domain.dropping_since_us = dropping_since_us.filter(|_| !domain.dropping.is_empty());
-        let model = (domain.attempt, domain.attempts.clone(), domain.phase, domain.last_epoch, domain.last_barrier_us);
-        let flags = (domain.dirty, domain.idle_rounds, domain.requested, domain.paused, domain.last_checkpoint_us, domain.failures);
+        let model = (
+            domain.attempt,
+            domain.attempts.clone(),
+            domain.phase,
+            domain.last_epoch,
+            domain.last_barrier_us,
+        );
+        let flags = (
+            domain.dirty,
+            domain.idle_rounds,
+            domain.requested,
+            domain.paused,
+            domain.last_checkpoint_us,
+            domain.failures,
+        );
         let tickets = domain.request_tickets.clone();
         let is_eager = domain.eager;
         for jobs in rest {
@@ -89,8 +111,16 @@ impl BarrierCoordinator {
                 part.dropping = leaving;
                 part.scope.wake(part.jobs.iter().copied());
                 part.eager = is_eager;
-                (part.attempt, part.attempts, part.phase, part.last_epoch, part.last_barrier_us) = model.clone();
-                (part.dirty, part.idle_rounds, part.requested, part.paused, part.last_checkpoint_us, part.failures) = flags;
+                (part.attempt, part.attempts, part.phase, part.last_epoch, part.last_barrier_us) =
+                    model.clone();
+                (
+                    part.dirty,
+                    part.idle_rounds,
+                    part.requested,
+                    part.paused,
+                    part.last_checkpoint_us,
+                    part.failures,
+                ) = flags;
                 part.request_tickets = tickets.clone();
             }
             for ticket in &tickets {

@@ -60,7 +60,8 @@ use tracked_map::TrackedMap;
 use waiters::{CommitWaiter, FlushWaiter};
 
 pub use messages::{
-    BuildTarget, ClockReading, CoordinatorConfig, CoordinatorEffect, CoordinatorEvent, MetaReply, MetricSample, OpId, ReplyTicket,
+    BuildTarget, ClockReading, CoordinatorConfig, CoordinatorEffect, CoordinatorEvent, MetaReply,
+    MetricSample, OpId, ReplyTicket,
 };
 
 /// Barriers remembered for `eddy_catalog.barriers`.
@@ -184,16 +185,28 @@ impl BarrierCoordinator {
         let mut abandoned = Vec::new();
         for job in state.catalog.jobs.values() {
             let upstream = placement::upstream_jobs(&state.catalog, job);
-            let is_running = |id: &JobId| state.catalog.jobs.get(id).is_some_and(|job| job.status == JobStatus::Running);
-            if job.status == JobStatus::Creating && !(job.options.is_background && upstream.iter().all(is_running)) {
+            let is_running = |id: &JobId| {
+                state.catalog.jobs.get(id).is_some_and(|job| job.status == JobStatus::Running)
+            };
+            if job.status == JobStatus::Creating
+                && !(job.options.is_background && upstream.iter().all(is_running))
+            {
                 self.record_failure(job.id, &ddl::not_running());
                 abandoned.push(job.id.into());
                 continue;
             }
-            let committed = job.graph.tables.iter().filter_map(|t| state.version.committed.get(&t.id)).max().copied();
+            let committed = job
+                .graph
+                .tables
+                .iter()
+                .filter_map(|t| state.version.committed.get(&t.id))
+                .max()
+                .copied();
             let committed = committed.unwrap_or(Epoch::ZERO);
-            let mut entry = JobState::new(job.clone(), upstream, committed, self.lead << LEAD_SHIFT);
-            entry.creating = (job.status == JobStatus::Creating).then(|| self.resume_create(job.id));
+            let mut entry =
+                JobState::new(job.clone(), upstream, committed, self.lead << LEAD_SHIFT);
+            entry.creating =
+                (job.status == JobStatus::Creating).then(|| self.resume_create(job.id));
             entry.ends = state.generations.get(&job.id).cloned().unwrap_or_default();
             if let JobStatus::Quarantined { reason } = &job.status {
                 entry.quarantined = Some(reason.clone());
@@ -203,7 +216,10 @@ impl BarrierCoordinator {
             self.add_job(entry);
         }
         if !abandoned.is_empty() {
-            self.pending.push((MetaChange::DropRelations { ids: abandoned }, commit::ChangeOrigin::Internal));
+            self.pending.push((
+                MetaChange::DropRelations { ids: abandoned },
+                commit::ChangeOrigin::Internal,
+            ));
         }
         self.reserve_epochs_now();
         for jobs in placement::components(&running, |j| self.upstream(j)) {
@@ -244,7 +260,9 @@ impl BarrierCoordinator {
             CoordinatorEvent::NodeUp { node } => self.node_up(node),
             CoordinatorEvent::NodeDown { node, error } => self.node_down(node, &error),
             CoordinatorEvent::Executor { node, event } => self.node_reported(node, event),
-            CoordinatorEvent::BuildDone { node, target, result } => self.node_built(node, target, result),
+            CoordinatorEvent::BuildDone { node, target, result } => {
+                self.node_built(node, target, result)
+            }
             CoordinatorEvent::ResetDone { node, target } => self.node_reset(node, target),
             CoordinatorEvent::Proposed { result, state } => self.proposed(result, &state),
             CoordinatorEvent::Request { ticket, request } => self.handle_request(ticket, request),
@@ -263,26 +281,46 @@ impl BarrierCoordinator {
             MetaRequest::ExtendGate { token } => self.extend_gate(ticket, token),
             MetaRequest::CloseGate { token, changes } => self.close_gate(ticket, token, changes),
             MetaRequest::Catalog { change } => match change.as_ref() {
-                CatalogChange::SetParallelism { relation, .. } => self.start_alter(ticket, (*relation).into(), change),
-                CatalogChange::AlterTable { relation, graph: Some(_), .. } => self.start_alter(ticket, relation.id.into(), change),
-                _ => self.pending.push((MetaChange::Catalog(change), commit::ChangeOrigin::Catalog(ticket))),
+                CatalogChange::SetParallelism { relation, .. } => {
+                    self.start_alter(ticket, (*relation).into(), change)
+                }
+                CatalogChange::AlterTable { relation, graph: Some(_), .. } => {
+                    self.start_alter(ticket, relation.id.into(), change)
+                }
+                _ => self
+                    .pending
+                    .push((MetaChange::Catalog(change), commit::ChangeOrigin::Catalog(ticket))),
             },
             MetaRequest::Compact { lease, delta } => self.compact(ticket, lease, delta),
             MetaRequest::Vacuum => self.request_vacuum(ticket),
-            MetaRequest::LeaseCompactor { node, lease } => self.lease_compactor(ticket, node, lease),
-            MetaRequest::AdvanceFence { compactions_below } => self.advance_fence(ticket, compactions_below),
+            MetaRequest::LeaseCompactor { node, lease } => {
+                self.lease_compactor(ticket, node, lease)
+            }
+            MetaRequest::AdvanceFence { compactions_below } => {
+                self.advance_fence(ticket, compactions_below)
+            }
             MetaRequest::Confirm => {
                 let upto = self.epochs.last();
-                self.pending.push((MetaChange::ReserveEpochs { upto }, commit::ChangeOrigin::Confirm(ticket)));
+                self.pending.push((
+                    MetaChange::ReserveEpochs { upto },
+                    commit::ChangeOrigin::Confirm(ticket),
+                ));
             }
             MetaRequest::Register { node, info } => {
-                self.pending.push((MetaChange::Register { node, info }, commit::ChangeOrigin::Register(ticket)));
+                self.pending.push((
+                    MetaChange::Register { node, info },
+                    commit::ChangeOrigin::Register(ticket),
+                ));
             }
-            MetaRequest::Remove { node } => self.pending.push((MetaChange::Remove { node }, commit::ChangeOrigin::Catalog(ticket))),
+            MetaRequest::Remove { node } => self
+                .pending
+                .push((MetaChange::Remove { node }, commit::ChangeOrigin::Catalog(ticket))),
             MetaRequest::WaitDrained { node } => self.add_drain_waiter(ticket, node),
             MetaRequest::RequestBarrier { job } => self.request_barrier(job),
             MetaRequest::RequestCheckpoint { job } => self.request_checkpoint(job),
-            MetaRequest::WaitCommitted { job, generation, epoch } => self.wait_committed(ticket, job, generation, epoch),
+            MetaRequest::WaitCommitted { job, generation, epoch } => {
+                self.wait_committed(ticket, job, generation, epoch)
+            }
             MetaRequest::Flush => self.flush(ticket),
             MetaRequest::Recover => self.start_recovery(ticket),
             MetaRequest::Pause { paused } => {
@@ -291,8 +329,14 @@ impl BarrierCoordinator {
                 self.reply(ticket, Ok(MetaReply::Done));
             }
             MetaRequest::Shutdown => self.start_shutdown(ticket),
-            MetaRequest::DmlNodeOf { .. } | MetaRequest::Status { .. } | MetaRequest::Barriers | MetaRequest::Promote { .. } => {
-                self.reply(ticket, Err(Error::internal("the coordinator does not handle this request")));
+            MetaRequest::DmlNodeOf { .. }
+            | MetaRequest::Status { .. }
+            | MetaRequest::Barriers
+            | MetaRequest::Promote { .. } => {
+                self.reply(
+                    ticket,
+                    Err(Error::internal("the coordinator does not handle this request")),
+                );
             }
         }
     }
@@ -395,7 +439,11 @@ impl BarrierCoordinator {
     fn publish_frontiers(&mut self) {
         for job in self.jobs.take_marked() {
             let frontiers = &mut self.frontiers.jobs;
-            let _old = if let Some(state) = self.jobs.get(&job) { frontiers.insert(job, state.frontier) } else { frontiers.remove(&job) };
+            let _old = if let Some(state) = self.jobs.get(&job) {
+                frontiers.insert(job, state.frontier)
+            } else {
+                frontiers.remove(&job)
+            };
         }
         self.effects.push(CoordinatorEffect::Publish(Arc::new(self.frontiers.clone())));
     }
@@ -404,7 +452,8 @@ impl BarrierCoordinator {
     pub fn lag_seconds(&self, now_ms: u64) -> impl Iterator<Item = (JobId, f64)> {
         self.jobs.iter().filter(|(_, j)| j.creating.is_none()).filter_map(move |(id, job)| {
             let domain = job.domain.and_then(|d| self.domains.get(&d));
-            let newest = domain.filter(|d| d.is_running() && d.stalled.is_none()).map(|_| job.last_barrier);
+            let newest =
+                domain.filter(|d| d.is_running() && d.stalled.is_none()).map(|_| job.last_barrier);
             let behind = job.frontier.behind_ms(newest, now_ms);
             (behind > 0).then_some((*id, behind as f64 / 1e3))
         })
@@ -412,7 +461,9 @@ impl BarrierCoordinator {
 
     /// Whether every job that should run is running.
     pub fn is_ready(&self) -> bool {
-        self.halted.is_none() && self.schedule.not_running.is_empty() && self.domains.marked().all(|(_, domain)| domain.is_running())
+        self.halted.is_none()
+            && self.schedule.not_running.is_empty()
+            && self.domains.marked().all(|(_, domain)| domain.is_running())
     }
 
     /// The error that halted the coordinator, if any.
@@ -435,8 +486,11 @@ impl BarrierCoordinator {
     /// The status of all domains.
     pub fn domains(&self) -> Vec<DomainStatus> {
         let skipped = |domain: &BarrierDomain| {
-            let epochs = domain.jobs.iter().filter_map(|job| Some((*job, self.jobs.get(job)?.last_barrier)));
-            epochs.filter(|(_, epoch)| *epoch < domain.last_epoch && self.has_scoped_barriers()).collect()
+            let epochs =
+                domain.jobs.iter().filter_map(|job| Some((*job, self.jobs.get(job)?.last_barrier)));
+            epochs
+                .filter(|(_, epoch)| *epoch < domain.last_epoch && self.has_scoped_barriers())
+                .collect()
         };
         self.domains.iter().map(|(id, domain)| domain.status(*id, skipped(domain))).collect()
     }

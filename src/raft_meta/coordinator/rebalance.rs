@@ -30,7 +30,8 @@ impl BarrierCoordinator {
 
     /// Updates the set of draining nodes.
     pub(super) fn note_drained(&mut self, state: &MetaState) {
-        let drained = state.nodes.iter().filter(|(_, node)| node.is_drained).map(|(id, _)| *id).collect();
+        let drained =
+            state.nodes.iter().filter(|(_, node)| node.is_drained).map(|(id, _)| *id).collect();
         if self.compute_nodes.set_drained(drained) {
             self.balance_at_us = Some(self.now.mono_us);
             self.progress = true;
@@ -61,9 +62,13 @@ impl BarrierCoordinator {
             let result = if !self.compute_nodes.has_shards(waiting.node) {
                 Ok(MetaReply::Done)
             } else if !self.compute_nodes.is_replaceable(waiting.node) {
-                Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "there is no other compute node that could take over the shards"))
+                Err(Error::user(
+                    SqlState::NOT_IN_PREREQUISITE_STATE,
+                    "there is no other compute node that could take over the shards",
+                ))
             } else if waiting.deadline_us <= self.now.mono_us {
-                Err(Error::unavailable(format!("node {} still has shards", waiting.node)).with_hint("See eddy_catalog.jobs."))
+                Err(Error::unavailable(format!("node {} still has shards", waiting.node))
+                    .with_hint("See eddy_catalog.jobs."))
             } else {
                 self.drain_waiters.push(waiting);
                 continue;
@@ -90,10 +95,16 @@ impl BarrierCoordinator {
                 })
             };
             let jobs: Vec<BuildJob> = domain.jobs.iter().filter_map(build).collect();
-            placement::would_improve(&self.catalog, &jobs, self.compute_nodes.places(), &self.compute_nodes.usable())
+            placement::would_improve(
+                &self.catalog,
+                &jobs,
+                self.compute_nodes.places(),
+                &self.compute_nodes.usable(),
+            )
         };
         let is_settled = |(_, domain): &(&DomainId, &BarrierDomain)| domain.is_running();
-        let found = self.domains.iter().filter(is_settled).find(|(_, domain)| would_gain(domain))?;
+        let found =
+            self.domains.iter().filter(is_settled).find(|(_, domain)| would_gain(domain))?;
         found.1.jobs.first().copied()
     }
 }

@@ -19,14 +19,20 @@ impl BarrierCoordinator {
         if jobs.is_empty() {
             return self.reply(ticket, Ok(MetaReply::Done));
         }
-        self.pending
-            .push((MetaChange::SetJobStatus { jobs: jobs.clone(), status: JobStatus::Running }, ChangeOrigin::Recover(ticket, jobs)));
+        self.pending.push((
+            MetaChange::SetJobStatus { jobs: jobs.clone(), status: JobStatus::Running },
+            ChangeOrigin::Recover(ticket, jobs),
+        ));
     }
 
     /// Quarantined jobs that have missed nothing.
     fn resumable(&self) -> BTreeSet<JobId> {
-        let mut found: BTreeSet<JobId> =
-            self.jobs.iter().filter(|(_, j)| j.quarantined.is_some() && j.domain.is_none()).map(|(id, _)| *id).collect();
+        let mut found: BTreeSet<JobId> = self
+            .jobs
+            .iter()
+            .filter(|(_, j)| j.quarantined.is_some() && j.domain.is_none())
+            .map(|(id, _)| *id)
+            .collect();
         loop {
             let has_missed = |id: &JobId| {
                 let at = |job: &JobId| self.jobs.get(job).map(|j| j.committed);

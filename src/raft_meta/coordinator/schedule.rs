@@ -29,22 +29,32 @@ fn set_member(set: &mut BTreeSet<DomainId>, id: DomainId, is_member: bool) {
 impl BarrierCoordinator {
     /// Marks the domains whose deadline has passed.
     pub(super) fn mark_due_domains(&mut self) {
-        let due = self.schedule.deadlines.iter().take_while(|(at_us, _)| *at_us <= self.now.mono_us);
+        let due =
+            self.schedule.deadlines.iter().take_while(|(at_us, _)| *at_us <= self.now.mono_us);
         due.for_each(|(_, id)| self.domains.mark(*id));
     }
 
     /// Enters the marked domains into the schedule and clears their marks.
     pub(super) fn update_schedule(&mut self) {
         for id in self.domains.take_marked() {
-            let deadline_us = self.domain_deadline(id).filter(|_| !self.schedule.without_epoch.contains(&id));
+            let deadline_us =
+                self.domain_deadline(id).filter(|_| !self.schedule.without_epoch.contains(&id));
             let (domain, schedule) = (self.domains.get(&id), &mut self.schedule);
             if let Some(at_us) = schedule.deadline_of.remove(&id) {
                 schedule.deadlines.remove(&(at_us, id));
             }
             schedule.deadline_of.extend(deadline_us.map(|at_us| (id, at_us)));
             schedule.deadlines.extend(deadline_us.map(|at_us| (at_us, id)));
-            set_member(&mut schedule.committing, id, domain.is_some_and(|domain| domain.checkpoint_in_flight()));
-            set_member(&mut schedule.not_running, id, domain.is_some_and(|domain| domain.phase != DomainPhase::Running));
+            set_member(
+                &mut schedule.committing,
+                id,
+                domain.is_some_and(|domain| domain.checkpoint_in_flight()),
+            );
+            set_member(
+                &mut schedule.not_running,
+                id,
+                domain.is_some_and(|domain| domain.phase != DomainPhase::Running),
+            );
         }
     }
 }

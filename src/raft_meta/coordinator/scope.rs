@@ -71,7 +71,11 @@ impl JobLinks {
         let mut has_clock = false;
         while let Some(job) = open.pop() {
             if is_member(&job) && found.insert(job) {
-                open.extend(self.readers.range((job, JobId(0))..=(job, JobId(u32::MAX))).map(|(_, reader)| reader));
+                open.extend(
+                    self.readers
+                        .range((job, JobId(0))..=(job, JobId(u32::MAX)))
+                        .map(|(_, reader)| reader),
+                );
                 if self.clocked.contains(&job) && !std::mem::replace(&mut has_clock, true) {
                     open.extend(&self.clocked);
                 }
@@ -102,7 +106,11 @@ impl BarrierCoordinator {
     pub(super) fn set_plans(&mut self, jobs: &BTreeSet<JobId>, catalog: &Catalog) {
         for job in jobs.iter().filter_map(|job| catalog.jobs.get(job)) {
             if let Some(state) = self.remove_job(job.id) {
-                self.add_job(JobState { job: job.clone(), upstream: crate::placement::upstream_jobs(catalog, job), ..state });
+                self.add_job(JobState {
+                    job: job.clone(),
+                    upstream: crate::placement::upstream_jobs(catalog, job),
+                    ..state
+                });
             }
         }
     }
@@ -113,19 +121,36 @@ impl BarrierCoordinator {
     }
 
     /// The jobs of the barrier that is about to be injected, ascending.
-    pub(super) fn take_scope(&mut self, id: DomainId, kind: BarrierKind, is_periodic: bool) -> Arc<[JobId]> {
+    pub(super) fn take_scope(
+        &mut self,
+        id: DomainId,
+        kind: BarrierKind,
+        is_periodic: bool,
+    ) -> Arc<[JobId]> {
         let is_scoped = self.has_scoped_barriers();
         let Some(domain) = self.domains.get_mut(&id) else { return Arc::default() };
         let scope = &mut domain.scope;
         let mut changed = scope.take_changed(kind, is_periodic);
-        changed.extend(self.creates.values().filter_map(|create| create.job).chain(domain.dropping.iter().copied()));
-        let interval_us = (self.config.checkpoint_interval_ms * 1000).max(domain.jobs.len() as u64 * FULL_CHECKPOINT_US_PER_JOB);
-        if *scope.busy_since_us.get_or_insert(self.now.mono_us) + interval_us <= self.now.mono_us && kind == BarrierKind::Checkpoint {
+        changed.extend(
+            self.creates
+                .values()
+                .filter_map(|create| create.job)
+                .chain(domain.dropping.iter().copied()),
+        );
+        let interval_us = (self.config.checkpoint_interval_ms * 1000)
+            .max(domain.jobs.len() as u64 * FULL_CHECKPOINT_US_PER_JOB);
+        if *scope.busy_since_us.get_or_insert(self.now.mono_us) + interval_us <= self.now.mono_us
+            && kind == BarrierKind::Checkpoint
+        {
             (scope.is_full, scope.busy_since_us) = (true, None);
         }
         let is_member = |job: &JobId| domain.jobs.contains(job) && Some(*job) != domain.joining;
         let mut jobs = self.links.closure(changed, is_member);
-        if std::mem::take(&mut scope.is_full) || !is_scoped || kind == BarrierKind::Initial || jobs.is_empty() {
+        if std::mem::take(&mut scope.is_full)
+            || !is_scoped
+            || kind == BarrierKind::Initial
+            || jobs.is_empty()
+        {
             jobs = domain.jobs.iter().copied().filter(is_member).collect();
         }
         if kind != BarrierKind::Checkpoint {

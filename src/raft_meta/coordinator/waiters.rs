@@ -22,7 +22,13 @@ pub(super) struct FlushWaiter {
 }
 
 impl BarrierCoordinator {
-    pub(super) fn wait_committed(&mut self, ticket: ReplyTicket, job: JobId, generation: u64, epoch: Epoch) {
+    pub(super) fn wait_committed(
+        &mut self,
+        ticket: ReplyTicket,
+        job: JobId,
+        generation: u64,
+        epoch: Epoch,
+    ) {
         let answer = match self.jobs.get(&job) {
             // A later leader started that generation, so this one is deposed and cannot know its commits.
             _ if generation >> LEAD_SHIFT > self.lead => Some(Err(interrupted())),
@@ -97,10 +103,17 @@ fn answer(state: &JobState, generation: u64, epoch: Epoch) -> Option<Result<Meta
         EpochOutcome::Durable => Some(Ok(MetaReply::Done)),
         EpochOutcome::RolledBack => Some(Err(rolled_back(state.rolled_back_by.as_ref()))),
         EpochOutcome::Unknown => {
-            let error = Error::new(ErrorKind::Unavailable, SqlState("08007"), "commit status of the change is no longer known");
+            let error = Error::new(
+                ErrorKind::Unavailable,
+                SqlState("08007"),
+                "commit status of the change is no longer known",
+            );
             Some(Err(error.with_hint("Check whether it took effect before retrying.")))
         }
-        EpochOutcome::Pending => state.quarantined.as_deref().map(|reason| Err(quarantined("the relation's job is quarantined", reason))),
+        EpochOutcome::Pending => state
+            .quarantined
+            .as_deref()
+            .map(|reason| Err(quarantined("the relation's job is quarantined", reason))),
     }
 }
 
@@ -109,7 +122,11 @@ pub(super) fn rolled_back(reason: Option<&Error>) -> Error {
     let cause = reason.filter(|e| e.kind() != ErrorKind::Unavailable);
     let kind = if cause.is_some() { ErrorKind::Conflict } else { ErrorKind::Unavailable };
     let why = if cause.is_some() { "its jobs failed" } else { "a node was lost" };
-    let error = Error::new(kind, SqlState::SERIALIZATION_FAILURE, format!("the change was rolled back because {why}"));
+    let error = Error::new(
+        kind,
+        SqlState::SERIALIZATION_FAILURE,
+        format!("the change was rolled back because {why}"),
+    );
     let error = error.with_hint("Run the statement again.");
     match reason {
         Some(reason) => error.with_detail(reason.to_string()),

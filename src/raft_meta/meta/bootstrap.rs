@@ -25,8 +25,12 @@ impl MetaHandle {
 
     /// The state to be migrated, if release 7d7718c wrote it.
     pub fn unmigrated(&self) -> Option<MetaMigration> {
-        let state = Some(self.state()).filter(|state| state.catalog.relations.values().any(|r| r.needs_migration))?;
-        Some(MetaMigration { catalog: Catalog::clone(&state.catalog), version: StoreVersion::clone(&state.version) })
+        let state = Some(self.state())
+            .filter(|state| state.catalog.relations.values().any(|r| r.needs_migration))?;
+        Some(MetaMigration {
+            catalog: Catalog::clone(&state.catalog),
+            version: StoreVersion::clone(&state.version),
+        })
     }
 
     /// Commits the migrated state. To be called before [`MetaHandle::start`].
@@ -36,7 +40,11 @@ impl MetaHandle {
 
     /// Writes a change while no coordinator runs.
     pub(super) async fn write_at_start(&self, change: MetaChange) -> Result<()> {
-        let raft = self.inner.raft.as_ref().ok_or_else(|| Error::internal("only a member writes the meta log"))?;
+        let raft = self
+            .inner
+            .raft
+            .as_ref()
+            .ok_or_else(|| Error::internal("only a member writes the meta log"))?;
         let term = raft.await_leadership().await?;
         let outcomes = raft.write(&MetaCommand { term, changes: vec![change] }).await?;
         match outcomes.first() {
@@ -55,7 +63,13 @@ impl MetaHandle {
     /// Waits until the cluster's identity is known here.
     pub async fn wait_known(&self, wait: Duration) -> Result<()> {
         let mut state = self.inner.state.clone();
-        let known = clock::timeout(wait, async move { state.wait_for(|s| s.cluster != 0).await.is_ok() }).await;
-        if known == Some(true) { Ok(()) } else { Err(Error::unavailable("no meta node was reached in time")) }
+        let known =
+            clock::timeout(wait, async move { state.wait_for(|s| s.cluster != 0).await.is_ok() })
+                .await;
+        if known == Some(true) {
+            Ok(())
+        } else {
+            Err(Error::unavailable("no meta node was reached in time"))
+        }
     }
 }

@@ -19,7 +19,9 @@ impl MetaHandle {
     /// Closes all checkpoints that are not in flight, and compactions of versions below an id. Waits as long as the log takes.
     pub async fn advance_fence(&self, compactions_below: u64) -> Result<()> {
         if self.state().codec < 11 {
-            return Err(Error::unavailable("files are kept until every node in eddy_catalog.nodes is upgraded or removed"));
+            return Err(Error::unavailable(
+                "files are kept until every node in eddy_catalog.nodes is upgraded or removed",
+            ));
         }
         self.ask(MetaRequest::AdvanceFence { compactions_below }, None).await.map(drop)
     }
@@ -39,13 +41,22 @@ impl MetaHandle {
 
     /// Requests a full compaction of all committed data. In a rolling upgrade it waits for the last node.
     pub async fn request_vacuum(&self) -> Result<()> {
-        if !self.is_standalone() && !self.nodes().values().any(|node| node.has_role(NodeRole::Compactor)) {
-            return Err(
-                Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "the cluster has no compactor").with_hint("Start a node with that role.")
-            );
+        if !self.is_standalone()
+            && !self.nodes().values().any(|node| node.has_role(NodeRole::Compactor))
+        {
+            return Err(Error::user(
+                SqlState::NOT_IN_PREREQUISITE_STATE,
+                "the cluster has no compactor",
+            )
+            .with_hint("Start a node with that role."));
         }
         // If meta has stopped, the request says so.
-        self.inner.state.clone().wait_for(|state| state.codec >= codec::DISTRIBUTED_COMPACTION).await.ok();
+        self.inner
+            .state
+            .clone()
+            .wait_for(|state| state.codec >= codec::DISTRIBUTED_COMPACTION)
+            .await
+            .ok();
         self.ask(MetaRequest::Vacuum, None).await.map(drop)
     }
 }

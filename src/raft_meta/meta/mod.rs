@@ -48,7 +48,12 @@ pub struct MetaConfig {
 
 impl Default for MetaConfig {
     fn default() -> Self {
-        MetaConfig { coordinator: CoordinatorConfig::default(), raft: RaftSettings::default(), parallelism: 1, epochs_tell_time: false }
+        MetaConfig {
+            coordinator: CoordinatorConfig::default(),
+            raft: RaftSettings::default(),
+            parallelism: 1,
+            epochs_tell_time: false,
+        }
     }
 }
 
@@ -112,7 +117,14 @@ impl MetaHandle {
         let term = raft.await_leadership().await?;
         raft.lead(term).await?;
         let (requests, unstarted) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-        let handle = MetaHandle::new(NodeId::default(), raft.state(), Some(raft), config, MetaTransport::Local(requests), lock);
+        let handle = MetaHandle::new(
+            NodeId::default(),
+            raft.state(),
+            Some(raft),
+            config,
+            MetaTransport::Local(requests),
+            lock,
+        );
         *handle.inner.unstarted.lock() = Some(unstarted);
         Ok(handle)
     }
@@ -121,7 +133,14 @@ impl MetaHandle {
     pub fn open_backup(dir: &Path, config: MetaConfig, backup: MetaState) -> Result<MetaHandle> {
         let state = MetaState { nodes: BTreeMap::new(), ..backup };
         let lock = DirectoryLock::acquire(dir)?;
-        Ok(MetaHandle::new(NodeId::default(), watch::channel(Arc::new(state)).1, None, config, MetaTransport::ReadOnly, lock))
+        Ok(MetaHandle::new(
+            NodeId::default(),
+            watch::channel(Arc::new(state)).1,
+            None,
+            config,
+            MetaTransport::ReadOnly,
+            lock,
+        ))
     }
 
     fn new(
@@ -159,7 +178,8 @@ impl MetaHandle {
         let lock = DirectoryLock::acquire(dir)?;
         let (raft, state, service) = if membership.is_member {
             let node = u64::from(membership.node.0);
-            let founds = membership.founds.then(|| BTreeMap::from([(node, membership.address.clone())]));
+            let founds =
+                membership.founds.then(|| BTreeMap::from([(node, membership.address.clone())]));
             let settings = RaftSettings {
                 node,
                 cluster: membership.cluster,
@@ -177,7 +197,17 @@ impl MetaHandle {
             (None, state, None)
         };
         spawn::task("leader-known", follow_state(state.clone(), leader.clone()));
-        Ok((MetaHandle::new(membership.node, state, raft, config, MetaTransport::Leader(leader), lock), service))
+        Ok((
+            MetaHandle::new(
+                membership.node,
+                state,
+                raft,
+                config,
+                MetaTransport::Leader(leader),
+                lock,
+            ),
+            service,
+        ))
     }
 
     /// Installs each committed version in the store and publishes its frontiers. For nodes without a coordinator; runs while the state can change.
@@ -186,7 +216,8 @@ impl MetaHandle {
         let mut applied: Arc<MetaState> = Arc::default();
         loop {
             let now = state.borrow_and_update().clone();
-            let changed = now.catalog.jobs.changes_since(&applied.catalog.jobs).filter_map(|(_, job)| job);
+            let changed =
+                now.catalog.jobs.changes_since(&applied.catalog.jobs).filter_map(|(_, job)| job);
             changed.flat_map(|job| &job.graph.tables).for_each(|table| store.register(table));
             now.catalog.replaced.values().for_each(|old| store.register(&old.table));
             store.install(now.version.clone());
@@ -244,21 +275,40 @@ impl MetaHandle {
         events: mpsc::UnboundedReceiver<ExecutorEvent>,
         store: impl VersionSink,
     ) -> Result<()> {
-        let requests = self.inner.unstarted.lock().take().ok_or_else(|| Error::internal("meta was started twice"))?;
-        let raft = self.inner.raft.clone().ok_or_else(|| Error::internal("only a Raft member can run the coordinator"))?;
+        let requests = self
+            .inner
+            .unstarted
+            .lock()
+            .take()
+            .ok_or_else(|| Error::internal("meta was started twice"))?;
+        let raft = self
+            .inner
+            .raft
+            .clone()
+            .ok_or_else(|| Error::internal("only a Raft member can run the coordinator"))?;
         let term = raft.await_leadership().await?;
         if self.state().codec < codec::VERSION {
             self.write_at_start(MetaChange::EnableCodec(codec::VERSION)).await?;
         }
         let state = self.state();
         // Readers may scan the tables of jobs that do not run.
-        for table in state.catalog.jobs.values().flat_map(|j| &j.graph.tables).chain(state.catalog.replaced.values().map(|old| &old.table))
+        for table in state
+            .catalog
+            .jobs
+            .values()
+            .flat_map(|j| &j.graph.tables)
+            .chain(state.catalog.replaced.values().map(|old| &old.table))
         {
             store.register(table);
         }
         let now = now();
         let driver = CoordinatorDriver {
-            coordinator: BarrierCoordinator::new(self.inner.config.coordinator.clone(), term, &state, now),
+            coordinator: BarrierCoordinator::new(
+                self.inner.config.coordinator.clone(),
+                term,
+                &state,
+                now,
+            ),
             term,
             raft,
             executors: BTreeMap::from([(OWN_NODE, executor)]),
@@ -274,7 +324,11 @@ impl MetaHandle {
             heard: BTreeMap::new(),
             work: FuturesUnordered::new(),
         };
-        let ahead = if self.inner.config.epochs_tell_time { epochs::ahead(state.reserved, now.unix_ms) } else { Duration::ZERO };
+        let ahead = if self.inner.config.epochs_tell_time {
+            epochs::ahead(state.reserved, now.unix_ms)
+        } else {
+            Duration::ZERO
+        };
         spawn::task("coordinator", async move {
             clock::sleep(ahead).await;
             driver.run(Box::pin(std::future::pending())).await;
@@ -341,8 +395,13 @@ impl MetaHandle {
     /// Refuses a definition that a node of an earlier release could not read.
     fn check_codec(&self, definition: &impl serde::Serialize) -> Result<()> {
         let enabled = self.state().codec.max(codec::BASELINE);
-        if !self.is_standalone() && enabled < codec::VERSION && codec::encode(definition)?[0] > enabled {
-            return Err(Error::unavailable("this statement needs every node in eddy_catalog.nodes upgraded or removed"));
+        if !self.is_standalone()
+            && enabled < codec::VERSION
+            && codec::encode(definition)?[0] > enabled
+        {
+            return Err(Error::unavailable(
+                "this statement needs every node in eddy_catalog.nodes upgraded or removed",
+            ));
         }
         Ok(())
     }
@@ -369,7 +428,13 @@ impl MetaHandle {
     }
 
     /// Waits until an epoch that DML of the job was given in this generation is durable. 40001: a failure rolled it back.
-    pub async fn wait_committed(&self, job: JobId, generation: u64, epoch: Epoch, wait: Duration) -> Result<()> {
+    pub async fn wait_committed(
+        &self,
+        job: JobId,
+        generation: u64,
+        epoch: Epoch,
+        wait: Duration,
+    ) -> Result<()> {
         self.ask(MetaRequest::WaitCommitted { job, generation, epoch }, Some(wait)).await.map(drop)
     }
 
@@ -389,7 +454,10 @@ impl MetaHandle {
     }
 
     pub async fn status(&self) -> Result<MetaStatus> {
-        match self.send_request(MetaRequest::Status { node: self.inner.node }, Some(REQUEST_TIMEOUT)).await? {
+        match self
+            .send_request(MetaRequest::Status { node: self.inner.node }, Some(REQUEST_TIMEOUT))
+            .await?
+        {
             MetaResponse::Status(status) => Ok(*status),
             _ => Err(unexpected_response()),
         }
@@ -406,7 +474,9 @@ impl MetaHandle {
     /// Waits until every job that should run is running; false when the time is up.
     pub async fn wait_ready(&self, wait: Duration) -> bool {
         let mut ready = self.inner.ready.subscribe();
-        clock::timeout(wait, async move { ready.wait_for(|r| *r).await.is_ok() }).await.unwrap_or(false)
+        clock::timeout(wait, async move { ready.wait_for(|r| *r).await.is_ok() })
+            .await
+            .unwrap_or(false)
     }
 
     /// Waits until meta halts because its log cannot be written; the process should then exit. Normally never returns.
@@ -436,8 +506,13 @@ impl MetaHandle {
     /// Takes a final checkpoint, then stops all shards and Raft. An error means that the checkpoint timed out; no acknowledged write is
     /// lost. In a cluster, only this node stops.
     pub async fn shutdown(&self, wait: Duration) -> Result<()> {
-        let decides = matches!(self.inner.transport, MetaTransport::Local(_)) && self.inner.unstarted.lock().is_none();
-        let result = if decides { self.ask(MetaRequest::Shutdown, Some(wait)).await.map(drop) } else { Ok(()) };
+        let decides = matches!(self.inner.transport, MetaTransport::Local(_))
+            && self.inner.unstarted.lock().is_none();
+        let result = if decides {
+            self.ask(MetaRequest::Shutdown, Some(wait)).await.map(drop)
+        } else {
+            Ok(())
+        };
         if let Some(raft) = &self.inner.raft {
             raft.shutdown().await;
         }
@@ -456,18 +531,29 @@ impl MetaHandle {
             match &self.inner.transport {
                 MetaTransport::Local(requests) => {
                     let (answer, receiver) = oneshot::channel();
-                    requests.send(QueuedMetaRequest { ask, answer }).await.map_err(|_| stopped())?;
+                    requests
+                        .send(QueuedMetaRequest { ask, answer })
+                        .await
+                        .map_err(|_| stopped())?;
                     receiver.await.map_err(|_| stopped())?
                 }
-                MetaTransport::ReadOnly if matches!(ask, MetaRequest::Flush | MetaRequest::Confirm) => {
+                MetaTransport::ReadOnly
+                    if matches!(ask, MetaRequest::Flush | MetaRequest::Confirm) =>
+                {
                     Ok(MetaResponse::Plain(MetaReply::Done))
                 }
-                MetaTransport::ReadOnly => Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "this server has opened a backup read-only")),
+                MetaTransport::ReadOnly => Err(Error::user(
+                    SqlState::READ_ONLY_TRANSACTION,
+                    "this server has opened a backup read-only",
+                )),
                 MetaTransport::Leader(leader) => {
                     let (answer, commands) = leader.ask(ask, wait).await?;
                     // Read your writes: wait until the local state includes the request's effects.
                     let mut applied = self.inner.applied.subscribe();
-                    applied.wait_for(|applied| *applied >= commands).await.map_err(|_| stopped())?;
+                    applied
+                        .wait_for(|applied| *applied >= commands)
+                        .await
+                        .map_err(|_| stopped())?;
                     Ok(answer)
                 }
             }
@@ -507,5 +593,6 @@ fn stopped() -> Error {
 }
 
 fn timed_out(wait: Duration) -> Error {
-    Error::cancelled(format!("no answer within {} ms", wait.as_millis())).with_hint("The request may still take effect.")
+    Error::cancelled(format!("no answer within {} ms", wait.as_millis()))
+        .with_hint("The request may still take effect.")
 }

@@ -42,17 +42,34 @@ impl RaftNode {
             return Ok(());
         }
         let membership = m.membership_config.membership();
-        let voter = membership.voter_ids().any(|id| id == successor).then(|| membership.get_node(&successor)).flatten();
+        let voter = membership
+            .voter_ids()
+            .any(|id| id == successor)
+            .then(|| membership.get_node(&successor))
+            .flatten();
         let address = voter.map(|node| node.addr.clone()).ok_or_else(|| {
-            let error = Error::user(SqlState::UNDEFINED_OBJECT, format!("node {successor} has no vote in the meta group"));
+            let error = Error::user(
+                SqlState::UNDEFINED_OBJECT,
+                format!("node {successor} has no vote in the meta group"),
+            );
             error.with_hint("eddy_catalog.nodes shows the leader and its followers.")
         })?;
-        let has = m.replication.as_ref().and_then(|all| all.get(&successor).copied().flatten()).map_or(0, |log| log.index);
+        let has = m
+            .replication
+            .as_ref()
+            .and_then(|all| all.get(&successor).copied().flatten())
+            .map_or(0, |log| log.index);
         if has + MAX_LEARNER_LAG < m.last_log_index.unwrap_or(0) {
-            let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("node {successor} has not caught up with the meta log"));
+            let error = Error::user(
+                SqlState::NOT_IN_PREREQUISITE_STATE,
+                format!("node {successor} has not caught up with the meta log"),
+            );
             return Err(error.with_hint("Check that the node is running, and try again."));
         }
-        let own = LocalEndpoint::new(Hello::new(&self.settings.cluster, self.node()), self.settings.transport.clone());
+        let own = LocalEndpoint::new(
+            Hello::new(&self.settings.cluster, self.node()),
+            self.settings.transport.clone(),
+        );
         let peer = RpcPeer::new(address, own.to(successor), Arc::new(ClientOnlyHandler));
         // Check that the successor is reachable before pausing anything.
         peer.connection().await?;
@@ -64,10 +81,15 @@ impl RaftNode {
         let elected = clock::timeout(ELECTION_TIMEOUT, async {
             while metrics.borrow().current_leader != Some(successor) {
                 let _ = peer.call(method::ELECT, Bytes::new(), RETRY_DELAY).await;
-                let _ = clock::timeout(RETRY_DELAY, metrics.wait_for(|m| m.current_leader == Some(successor))).await;
+                let _ = clock::timeout(
+                    RETRY_DELAY,
+                    metrics.wait_for(|m| m.current_leader == Some(successor)),
+                )
+                .await;
             }
         })
         .await;
-        elected.ok_or_else(|| Error::unavailable(format!("node {successor} was not elected in time")))
+        elected
+            .ok_or_else(|| Error::unavailable(format!("node {successor} was not elected in time")))
     }
 }

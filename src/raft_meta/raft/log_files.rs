@@ -47,16 +47,26 @@ impl RaftLogFiles {
     /// Opens or creates the files. Also returns their log, and the bytes of the current snapshot.
     pub fn open(path: &Path) -> Result<(Self, RaftLogCache, Option<Vec<u8>>)> {
         if let Some(dir) = path.parent() {
-            std::fs::create_dir_all(dir).map_err(|e| Error::unavailable(format!("cannot create {}: {e}", dir.display())))?;
+            std::fs::create_dir_all(dir)
+                .map_err(|e| Error::unavailable(format!("cannot create {}: {e}", dir.display())))?;
         }
-        let mut files = RaftLogFiles { db: open_database(path)?, wal_path: path.with_extension("wal"), wal: None, has_failed: false };
+        let mut files = RaftLogFiles {
+            db: open_database(path)?,
+            wal_path: path.with_extension("wal"),
+            wal: None,
+            has_failed: false,
+        };
         let entries = read_or_refuse(path, || files.unmoved_entries())?;
         // A full disk is no damage.
-        let moved = read_or_refuse(path, || match files.transact(|log, _| insert_entries(log, &entries)) {
-            Err(redb::Error::Io(e)) => Ok(Err(e)),
-            other => other.map(Ok).map_err(|e| e.to_string()),
+        let moved = read_or_refuse(path, || {
+            match files.transact(|log, _| insert_entries(log, &entries)) {
+                Err(redb::Error::Io(e)) => Ok(Err(e)),
+                other => other.map(Ok).map_err(|e| e.to_string()),
+            }
         })?;
-        moved.map_err(|e| Error::unavailable(format!("cannot write meta file {}: {e}", path.display())))?;
+        moved.map_err(|e| {
+            Error::unavailable(format!("cannot write meta file {}: {e}", path.display()))
+        })?;
         let (cached, snapshot) = read_or_refuse(path, || load(&files.db))?;
         Ok((files, cached, snapshot))
     }
@@ -66,11 +76,21 @@ impl RaftLogFiles {
         let entries = match read_meta(&self.db, FORMAT).map_err(|e| e.to_string())?.as_deref() {
             None | Some(FORMAT_WITHOUT_WAL) => Vec::new(),
             Some(FORMAT_WITH_WAL) => {
-                let pass: WalPass = codec::decode(&read_checked(&self.db, WAL)?.unwrap_or_default()).map_err(|e| format!("{WAL}: {e}"))?;
-                pass.read(&self.wal_path).map_err(|e| format!("{}: {e}", self.wal_path.display()))?
+                let pass: WalPass =
+                    codec::decode(&read_checked(&self.db, WAL)?.unwrap_or_default())
+                        .map_err(|e| format!("{WAL}: {e}"))?;
+                pass.read(&self.wal_path)
+                    .map_err(|e| format!("{}: {e}", self.wal_path.display()))?
             }
-            Some(v) if v.starts_with(b"eddyline-meta-") => return Err(format!("it {} ({})", codec::NEWER, String::from_utf8_lossy(v))),
-            Some(v) => return Err(format!("format {:?} is not known to this program", String::from_utf8_lossy(v))),
+            Some(v) if v.starts_with(b"eddyline-meta-") => {
+                return Err(format!("it {} ({})", codec::NEWER, String::from_utf8_lossy(v)));
+            }
+            Some(v) => {
+                return Err(format!(
+                    "format {:?} is not known to this program",
+                    String::from_utf8_lossy(v)
+                ));
+            }
         };
         Ok(entries)
     }
@@ -80,10 +100,16 @@ impl RaftLogFiles {
         match &mut self.wal {
             _ if self.has_failed => return Err(redb::Error::PreviousIo),
             Some(wal) => wal.try_append(&mut entries).inspect_err(|_| self.has_failed = true)?,
-            None if may_use_wal && !entries.is_empty() => self.wal = Some(WriteAheadLog::create(&self.wal_path)?),
+            None if may_use_wal && !entries.is_empty() => {
+                self.wal = Some(WriteAheadLog::create(&self.wal_path)?)
+            }
             None => {}
         }
-        if entries.is_empty() { Ok(()) } else { self.transact(|log, _| insert_entries(log, &entries)) }
+        if entries.is_empty() {
+            Ok(())
+        } else {
+            self.transact(|log, _| insert_entries(log, &entries))
+        }
     }
 
     pub fn truncate(&mut self, from: u64) -> LogWriteResult {
@@ -110,17 +136,27 @@ impl RaftLogFiles {
     }
 
     /// One durable transaction, which first takes over the entries of the write-ahead log.
-    fn transact(&mut self, work: impl FnOnce(&mut LogTable<'_>, &mut MetaTable<'_>) -> redb::Result) -> LogWriteResult {
+    fn transact(
+        &mut self,
+        work: impl FnOnce(&mut LogTable<'_>, &mut MetaTable<'_>) -> redb::Result,
+    ) -> LogWriteResult {
         if std::mem::replace(&mut self.has_failed, true) {
             return Err(redb::Error::PreviousIo);
         }
         let txn = self.db.begin_write()?;
         {
             let (mut log, mut meta) = (txn.open_table(LOG)?, txn.open_table(META)?);
-            meta.insert(FORMAT, if self.wal.is_some() { FORMAT_WITH_WAL } else { FORMAT_WITHOUT_WAL })?;
+            meta.insert(
+                FORMAT,
+                if self.wal.is_some() { FORMAT_WITH_WAL } else { FORMAT_WITHOUT_WAL },
+            )?;
             if let Some(wal) = &mut self.wal {
                 insert_entries(&mut log, &wal.restart())?;
-                meta.insert(WAL, add_checksum(&codec::encode(&wal.pass).map_err(std::io::Error::other)?).as_slice())?;
+                meta.insert(
+                    WAL,
+                    add_checksum(&codec::encode(&wal.pass).map_err(std::io::Error::other)?)
+                        .as_slice(),
+                )?;
             }
             work(&mut log, &mut meta)?;
         }
@@ -131,14 +167,19 @@ impl RaftLogFiles {
 }
 
 /// Reports an error, or a panic of redb, as an unreadable file.
-fn read_or_refuse<T>(path: &Path, read: impl FnOnce() -> std::result::Result<T, String>) -> Result<T> {
+fn read_or_refuse<T>(
+    path: &Path,
+    read: impl FnOnce() -> std::result::Result<T, String>,
+) -> Result<T> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(read))
         .unwrap_or_else(|_| Err("it cannot be read".to_owned()))
         .map_err(|e| codec::unreadable(format_args!("meta file {}", path.display()), e))
 }
 
 fn insert_entries(log: &mut LogTable<'_>, entries: &EncodedEntries) -> redb::Result {
-    entries.iter().try_for_each(|(index, bytes)| log.insert(index, add_checksum(bytes).as_slice()).map(drop))
+    entries
+        .iter()
+        .try_for_each(|(index, bytes)| log.insert(index, add_checksum(bytes).as_slice()).map(drop))
 }
 
 fn read_meta(db: &Database, key: &str) -> std::result::Result<Option<Vec<u8>>, redb::Error> {
@@ -149,7 +190,11 @@ fn read_meta(db: &Database, key: &str) -> std::result::Result<Option<Vec<u8>>, r
 }
 
 fn read_checked(db: &Database, key: &str) -> std::result::Result<Option<Vec<u8>>, String> {
-    let verify = |value: Vec<u8>| verify_checksum(&value).map(<[u8]>::to_vec).ok_or_else(|| format!("{key} has a wrong checksum"));
+    let verify = |value: Vec<u8>| {
+        verify_checksum(&value)
+            .map(<[u8]>::to_vec)
+            .ok_or_else(|| format!("{key} has a wrong checksum"))
+    };
     read_meta(db, key).map_err(|e| e.to_string())?.map(verify).transpose()
 }
 
@@ -160,14 +205,22 @@ fn open_database(path: &Path) -> Result<Database> {
     let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| builder.create(path)));
     match opened {
         Ok(Ok(db)) => Ok(db),
-        Ok(Err(redb::DatabaseError::DatabaseAlreadyOpen)) => {
-            Err(Error::unavailable(format!("meta file {} is open in another process", path.display())))
-        }
-        Ok(Err(redb::DatabaseError::Storage(redb::StorageError::Io(e)))) if e.kind() != std::io::ErrorKind::InvalidData => {
+        Ok(Err(redb::DatabaseError::DatabaseAlreadyOpen)) => Err(Error::unavailable(format!(
+            "meta file {} is open in another process",
+            path.display()
+        ))),
+        Ok(Err(redb::DatabaseError::Storage(redb::StorageError::Io(e))))
+            if e.kind() != std::io::ErrorKind::InvalidData =>
+        {
             Err(Error::unavailable(format!("cannot open meta file {}: {e}", path.display())))
         }
-        Ok(Err(e)) => Err(Error::corruption(format!("meta file {} is damaged: {e}", path.display()))),
-        Err(_) => Err(Error::corruption(format!("meta file {} is damaged: it cannot be read", path.display()))),
+        Ok(Err(e)) => {
+            Err(Error::corruption(format!("meta file {} is damaged: {e}", path.display())))
+        }
+        Err(_) => Err(Error::corruption(format!(
+            "meta file {} is damaged: it cannot be read",
+            path.display()
+        ))),
     }
 }
 
@@ -192,8 +245,10 @@ fn load(db: &Database) -> std::result::Result<(RaftLogCache, Option<Vec<u8>>), S
         if expected.is_some_and(|e| e != index) {
             return Err(format!("log entry {} is missing", expected.unwrap_or_default()));
         }
-        let bytes = verify_checksum(value.value()).ok_or_else(|| format!("log entry {index} has a wrong checksum"))?;
-        let entry: LogEntry = codec::decode(bytes).map_err(|e| format!("log entry {index}: {e}"))?;
+        let bytes = verify_checksum(value.value())
+            .ok_or_else(|| format!("log entry {index} has a wrong checksum"))?;
+        let entry: LogEntry =
+            codec::decode(bytes).map_err(|e| format!("log entry {index}: {e}"))?;
         if entry.log_id.index != index {
             return Err(format!("log entry {index} says that it is {}", entry.log_id.index));
         }

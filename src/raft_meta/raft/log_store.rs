@@ -54,7 +54,10 @@ impl LogStore {
         let (sender, receiver) = mpsc::channel(WRITE_QUEUE_CAPACITY);
         eddyline_env::spawn::dedicated("meta-log", write_loop(files, receiver))
             .map_err(|e| Error::internal(format!("cannot start the meta log's thread: {e}")))?;
-        Ok((LogStore { cached: Arc::new(Mutex::new(cached)), writer: RaftLogWriter(sender) }, snapshot))
+        Ok((
+            LogStore { cached: Arc::new(Mutex::new(cached)), writer: RaftLogWriter(sender) },
+            snapshot,
+        ))
     }
 
     /// For the state machine's snapshots.
@@ -93,7 +96,9 @@ async fn write_loop(mut files: RaftLogFiles, mut queue: mpsc::Receiver<RaftLogWr
             }
             RaftLogWrite::Truncate { from, done } => finish(done, files.truncate(from)),
             RaftLogWrite::Purge { upto, id, done } => finish(done, files.purge(upto, &id)),
-            RaftLogWrite::Put { key, value, done } => finish(done, with_simulated_faults(|| files.put(key, &value)).await),
+            RaftLogWrite::Put { key, value, done } => {
+                finish(done, with_simulated_faults(|| files.put(key, &value)).await)
+            }
             RaftLogWrite::EnableWal => may_use_wal = true,
         }
     }
@@ -142,18 +147,37 @@ impl RaftLogWriter {
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(&mut self, range: RB) -> StorageResult<Vec<LogEntry>> {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
+        &mut self,
+        range: RB,
+    ) -> StorageResult<Vec<LogEntry>> {
         Ok(self.cached.lock().entries.range(range).map(|(_, e)| e.clone()).collect())
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> StorageResult<Vec<LogEntry>> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> StorageResult<Vec<LogEntry>> {
         let mut bytes = 0;
         let fits = |entry: &&LogEntry| {
             let has_room = bytes < REPLICATION_BYTES;
-            bytes += if let openraft::EntryPayload::Normal(command) = &entry.payload { command.0.len() } else { 0 };
+            bytes += if let openraft::EntryPayload::Normal(command) = &entry.payload {
+                command.0.len()
+            } else {
+                0
+            };
             has_room
         };
-        Ok(self.cached.lock().entries.range(start..end).map(|(_, entry)| entry).take_while(fits).cloned().collect())
+        Ok(self
+            .cached
+            .lock()
+            .entries
+            .range(start..end)
+            .map(|(_, entry)| entry)
+            .take_while(fits)
+            .cloned()
+            .collect())
     }
 }
 
@@ -171,7 +195,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> StorageResult<()> {
-        let value = codec::encode(vote).map_err(|e| StorageIOError::write_vote(AnyError::new(&e)))?;
+        let value =
+            codec::encode(vote).map_err(|e| StorageIOError::write_vote(AnyError::new(&e)))?;
         self.writer
             .run(|done| RaftLogWrite::Put { key: VOTE, value, done })
             .await
@@ -193,13 +218,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             let mut cached = self.cached.lock();
             for entry in entries {
-                let bytes = codec::encode(&entry).map_err(|e| StorageIOError::write_log_entry(entry.log_id, AnyError::new(&e)))?;
+                let bytes = codec::encode(&entry).map_err(|e| {
+                    StorageIOError::write_log_entry(entry.log_id, AnyError::new(&e))
+                })?;
                 encoded.push((entry.log_id.index, bytes));
                 cached.entries.insert(entry.log_id.index, entry);
             }
         }
-        let sent = self.writer.0.send(RaftLogWrite::Append { entries: encoded, done: callback }).await;
-        sent.map_err(|_| StorageIOError::write_logs(AnyError::error("the meta log's thread has ended")).into())
+        let sent =
+            self.writer.0.send(RaftLogWrite::Append { entries: encoded, done: callback }).await;
+        sent.map_err(|_| {
+            StorageIOError::write_logs(AnyError::error("the meta log's thread has ended")).into()
+        })
     }
 
     async fn truncate(&mut self, log_id: LogId<u64>) -> StorageResult<()> {
@@ -216,7 +246,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             cached.entries = cached.entries.split_off(&(log_id.index + 1));
             cached.purged = Some(log_id);
         }
-        let id = codec::encode(&log_id).map_err(|e| StorageIOError::write_logs(AnyError::new(&e)))?;
+        let id =
+            codec::encode(&log_id).map_err(|e| StorageIOError::write_logs(AnyError::new(&e)))?;
         self.writer
             .run(|done| RaftLogWrite::Purge { upto: log_id.index, id, done })
             .await

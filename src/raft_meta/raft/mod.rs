@@ -125,10 +125,13 @@ impl RaftNode {
     pub fn open(dir: &Path, settings: RaftSettings) -> BoxFuture<'_, Result<Self>> {
         Box::pin(async move {
             let path = dir.join("raft.redb");
-            let opened = eddyline_env::spawn::blocking(move || log_store::LogStore::open(&path)).await;
-            let (log, snapshot) = opened.map_err(|e| Error::internal(format!("opening the meta log failed: {e}")))??;
+            let opened =
+                eddyline_env::spawn::blocking(move || log_store::LogStore::open(&path)).await;
+            let (log, snapshot) = opened
+                .map_err(|e| Error::internal(format!("opening the meta log failed: {e}")))??;
             let feed = broadcast::channel(MAX_LAG_COMMANDS).0;
-            let (machine, state) = state_machine::MetaStateMachine::new(log.writer(), snapshot, feed.clone())?;
+            let (machine, state) =
+                state_machine::MetaStateMachine::new(log.writer(), snapshot, feed.clone())?;
             let writer = log.writer();
             let mut snapshots_due = machine.snapshots_due();
             let fresh = log.is_empty() && state.borrow().catalog.version == 0;
@@ -145,19 +148,34 @@ impl RaftNode {
                 enable_heartbeat: settings.has_others,
                 ..Config::default()
             };
-            let config = Arc::new(config.validate().map_err(|e| Error::internal(format!("raft settings: {e}")))?);
-            let network =
-                network::RaftPeerFactory::new(LocalEndpoint::new(Hello::new(&settings.cluster, settings.node), settings.transport.clone()));
-            let raft = Raft::new(settings.node, config, network, log, machine).await.map_err(|e| fatal(&e))?;
+            let config = Arc::new(
+                config.validate().map_err(|e| Error::internal(format!("raft settings: {e}")))?,
+            );
+            let network = network::RaftPeerFactory::new(LocalEndpoint::new(
+                Hello::new(&settings.cluster, settings.node),
+                settings.transport.clone(),
+            ));
+            let raft = Raft::new(settings.node, config, network, log, machine)
+                .await
+                .map_err(|e| fatal(&e))?;
             let trigger = raft.clone();
             eddyline_env::spawn::task("raft-snapshots", async move {
-                while snapshots_due.changed().await.is_ok() && trigger.trigger().snapshot().await.is_ok() {}
+                while snapshots_due.changed().await.is_ok()
+                    && trigger.trigger().snapshot().await.is_ok()
+                {}
             });
             if let Some(voters) = settings.founds.as_ref().filter(|_| fresh) {
-                let voters: BTreeMap<u64, BasicNode> = voters.iter().map(|(id, a)| (*id, BasicNode::new(a))).collect();
+                let voters: BTreeMap<u64, BasicNode> =
+                    voters.iter().map(|(id, a)| (*id, BasicNode::new(a))).collect();
                 match raft.initialize(voters).await {
-                    Ok(()) | Err(RaftError::APIError(openraft::error::InitializeError::NotAllowed(_))) => {}
-                    Err(e) => return Err(Error::internal(format!("could not bootstrap the meta group: {e}"))),
+                    Ok(())
+                    | Err(RaftError::APIError(openraft::error::InitializeError::NotAllowed(_))) => {
+                    }
+                    Err(e) => {
+                        return Err(Error::internal(format!(
+                            "could not bootstrap the meta group: {e}"
+                        )));
+                    }
                 }
             }
             Ok(RaftNode { raft, state, settings, writer, feed, writes: RwLock::default() })
@@ -182,7 +200,9 @@ impl RaftNode {
                 // Avoid spinning: stopped members refuse connections at once, and every attempt changes the metrics.
                 clock::sleep(LEAD_PAUSE).await;
             }
-            if let Some(Err(_)) = clock::timeout(Duration::from_millis(200), metrics.changed()).await {
+            if let Some(Err(_)) =
+                clock::timeout(Duration::from_millis(200), metrics.changed()).await
+            {
                 return None;
             }
         }
@@ -190,7 +210,12 @@ impl RaftNode {
 
     /// Records the start of a coordinator, which gives it its own number range.
     pub async fn lead(&self, term: u64) -> Result<()> {
-        let outcomes = self.write(&MetaCommand { term, changes: vec![MetaChange::Lead { node: NodeId(self.node() as u32) }] }).await?;
+        let outcomes = self
+            .write(&MetaCommand {
+                term,
+                changes: vec![MetaChange::Lead { node: NodeId(self.node() as u32) }],
+            })
+            .await?;
         match outcomes.as_slice() {
             [ChangeOutcome::Done] => Ok(()),
             _ => Err(Error::unavailable("the meta leader has changed")),
@@ -204,7 +229,11 @@ impl RaftNode {
                 let metrics = self.raft.metrics();
                 let m = metrics.borrow();
                 let is_alone = m.millis_since_quorum_ack.is_some_and(|ms| ms > QUORUM_TIMEOUT_MS);
-                if m.running_state.is_err() || !m.state.is_leader() || m.current_term != term || is_alone {
+                if m.running_state.is_err()
+                    || !m.state.is_leader()
+                    || m.current_term != term
+                    || is_alone
+                {
                     return;
                 }
             }
@@ -240,35 +269,69 @@ impl RaftNode {
 
     /// One step towards `wanted`: adds learners, promotes those that have caught up, removes other members. Call on the leader.
     pub async fn reconcile_members(&self, wanted: &BTreeMap<u64, String>) -> Result<()> {
-        let failed = |e: &dyn std::fmt::Display| Error::unavailable(format!("changing the members failed: {e}"));
+        let failed = |e: &dyn std::fmt::Display| {
+            Error::unavailable(format!("changing the members failed: {e}"))
+        };
         let m = self.raft.metrics().borrow().clone();
         let membership = m.membership_config.membership().clone();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let known: BTreeSet<u64> = membership.nodes().map(|(id, _)| *id).collect();
         if let Some((id, address)) = wanted.iter().find(|(id, _)| !known.contains(id)) {
             tracing::info!(node = id, address, "a member joins the meta group");
-            return self.raft.add_learner(*id, BasicNode::new(address), false).await.map(drop).map_err(|e| failed(&e));
+            return self
+                .raft
+                .add_learner(*id, BasicNode::new(address), false)
+                .await
+                .map(drop)
+                .map_err(|e| failed(&e));
         }
-        let moved = wanted.iter().find(|(id, address)| membership.get_node(id).is_some_and(|node| node.addr != **address));
+        let moved = wanted.iter().find(|(id, address)| {
+            membership.get_node(id).is_some_and(|node| node.addr != **address)
+        });
         if let Some((id, address)) = moved {
             let nodes = BTreeMap::from([(*id, BasicNode::new(address))]);
-            return self.raft.change_membership(ChangeMembers::SetNodes(nodes), true).await.map(drop).map_err(|e| failed(&e));
+            return self
+                .raft
+                .change_membership(ChangeMembers::SetNodes(nodes), true)
+                .await
+                .map(drop)
+                .map_err(|e| failed(&e));
         }
         let last = m.last_log_index.unwrap_or(0);
         let replicated = m.replication.unwrap_or_default();
-        let has_caught_up = |id: &u64| replicated.get(id).copied().flatten().is_some_and(|log| log.index + MAX_LEARNER_LAG >= last);
-        let promoted: BTreeSet<u64> = wanted.keys().filter(|id| !voters.contains(id) && has_caught_up(id)).copied().collect();
+        let has_caught_up = |id: &u64| {
+            replicated
+                .get(id)
+                .copied()
+                .flatten()
+                .is_some_and(|log| log.index + MAX_LEARNER_LAG >= last)
+        };
+        let promoted: BTreeSet<u64> =
+            wanted.keys().filter(|id| !voters.contains(id) && has_caught_up(id)).copied().collect();
         if !promoted.is_empty() {
             tracing::info!(nodes = ?promoted, "promoted meta learners to voters");
-            return self.raft.change_membership(ChangeMembers::AddVoterIds(promoted), true).await.map(drop).map_err(|e| failed(&e));
+            return self
+                .raft
+                .change_membership(ChangeMembers::AddVoterIds(promoted), true)
+                .await
+                .map(drop)
+                .map_err(|e| failed(&e));
         }
         // This node may have bootstrapped the group and not registered yet.
-        let gone: BTreeSet<u64> = known.iter().filter(|id| !wanted.contains_key(id) && **id != self.settings.node).copied().collect();
+        let gone: BTreeSet<u64> = known
+            .iter()
+            .filter(|id| !wanted.contains_key(id) && **id != self.settings.node)
+            .copied()
+            .collect();
         if gone.is_empty() || wanted.is_empty() {
             return Ok(());
         }
         let unwanted: BTreeSet<u64> = gone.intersection(&voters).copied().collect();
-        let change = if unwanted.is_empty() { ChangeMembers::RemoveNodes(gone) } else { ChangeMembers::RemoveVoters(unwanted) };
+        let change = if unwanted.is_empty() {
+            ChangeMembers::RemoveNodes(gone)
+        } else {
+            ChangeMembers::RemoveVoters(unwanted)
+        };
         self.raft.change_membership(change, true).await.map(drop).map_err(|e| failed(&e))
     }
 
@@ -284,9 +347,14 @@ impl RaftNode {
                         break;
                     }
                 }
-                metrics.changed().await.map_err(|_| Error::unavailable("the meta service ended"))?;
+                metrics
+                    .changed()
+                    .await
+                    .map_err(|_| Error::unavailable("the meta service ended"))?;
             }
-            self.raft.ensure_linearizable().await.map_err(|e| Error::unavailable(format!("meta cannot confirm its leadership: {e}")))?;
+            self.raft.ensure_linearizable().await.map_err(|e| {
+                Error::unavailable(format!("meta cannot confirm its leadership: {e}"))
+            })?;
             Ok(self.stats().term)
         };
         if !self.settings.has_others {
@@ -326,7 +394,9 @@ impl RaftNode {
                 Err(interrupted().with_detail(format!("The leader is {leader}.")))
             }
             // The next leader knows the outcome.
-            Some(Err(e)) if self.settings.has_others => Err(interrupted().with_detail(e.to_string())),
+            Some(Err(e)) if self.settings.has_others => {
+                Err(interrupted().with_detail(e.to_string()))
+            }
             Some(Err(e)) => Err(Error::unavailable(format!("meta cannot write its log: {e}"))),
             None => Err(interrupted()),
         }
@@ -337,7 +407,11 @@ impl RaftNode {
         // These change only with the role, and not with every commit. They close when Raft ends.
         let _closed = self.raft.server_metrics().wait_for(|_| false).await.is_err();
         let mut metrics = self.raft.metrics();
-        let cause = metrics.wait_for(|m| m.running_state.is_err()).await.ok().and_then(|m| m.running_state.clone().err());
+        let cause = metrics
+            .wait_for(|m| m.running_state.is_err())
+            .await
+            .ok()
+            .and_then(|m| m.running_state.clone().err());
         fatal(&cause.unwrap_or(openraft::error::Fatal::Stopped))
     }
 
@@ -388,7 +462,9 @@ impl RaftNode {
                 }
             }
         };
-        eddyline_env::clock::timeout(wait, done).await.ok_or_else(|| Error::unavailable("the snapshot was not made in time"))
+        eddyline_env::clock::timeout(wait, done)
+            .await
+            .ok_or_else(|| Error::unavailable("the snapshot was not made in time"))
     }
 }
 
@@ -397,6 +473,8 @@ fn fatal(error: &openraft::error::Fatal<u64>) -> Error {
     use openraft::error::Fatal;
     match error {
         Fatal::StorageError(e) => Error::corruption(format!("meta storage failed: {e}")),
-        Fatal::Panicked | Fatal::Stopped => Error::internal(format!("the meta service ended: {error}")),
+        Fatal::Panicked | Fatal::Stopped => {
+            Error::internal(format!("the meta service ended: {error}"))
+        }
     }
 }

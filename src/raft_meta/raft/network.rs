@@ -7,10 +7,13 @@ use eddyline_protocol::codec;
 use eddyline_rpc::{LocalEndpoint, RpcHandler, RpcPeer};
 use eddyline_types::{Error, Result};
 use futures::future::BoxFuture;
-use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable};
+use openraft::error::{
+    InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
+};
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, Raft};
 use serde::Serialize;
@@ -57,7 +60,9 @@ impl RaftNetworkFactory<TypeConfig> for RaftPeerFactory {
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftPeer {
         let known = self.peers.remove(&target).filter(|peer| peer.address() == node.addr);
         // Pin the node id, so that another node at that address cannot vote in its place.
-        let peer = known.unwrap_or_else(|| RpcPeer::new(&node.addr, self.own.clone().to(target), Arc::new(ClientOnlyHandler)));
+        let peer = known.unwrap_or_else(|| {
+            RpcPeer::new(&node.addr, self.own.clone().to(target), Arc::new(ClientOnlyHandler))
+        });
         self.peers.insert(target, peer.clone());
         RaftPeer { target, peer }
     }
@@ -71,14 +76,23 @@ impl RaftPeer {
         E: DeserializeOwned + std::error::Error,
     {
         let bytes = codec::encode(request).map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
-        let answer = self.peer.call(method, bytes.into(), wait).await.map_err(|e| RPCError::Unreachable(Unreachable::new(&e)))?;
-        let answer: std::result::Result<A, E> = codec::decode(&answer).map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
+        let answer = self
+            .peer
+            .call(method, bytes.into(), wait)
+            .await
+            .map_err(|e| RPCError::Unreachable(Unreachable::new(&e)))?;
+        let answer: std::result::Result<A, E> =
+            codec::decode(&answer).map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
         answer.map_err(|e| RPCError::RemoteError(RemoteError::new(self.target, e)))
     }
 }
 
 impl RaftNetwork<TypeConfig> for RaftPeer {
-    async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> RpcResult<AppendEntriesResponse<u64>> {
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> RpcResult<AppendEntriesResponse<u64>> {
         self.ask(method::APPEND, &rpc, option.hard_ttl()).await
     }
 
@@ -90,7 +104,11 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         self.ask(method::SNAPSHOT, &rpc, option.hard_ttl()).await
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> RpcResult<VoteResponse<u64>> {
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<u64>,
+        option: RPCOption,
+    ) -> RpcResult<VoteResponse<u64>> {
         self.ask(method::VOTE, &rpc, option.hard_ttl()).await
     }
 }
@@ -111,11 +129,19 @@ impl RpcHandler for RaftService {
     fn call(&self, method: u32, payload: Bytes) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(async move {
             let answer = match method {
-                method::APPEND => codec::encode(&self.raft.append_entries(codec::decode(&payload)?).await)?,
+                method::APPEND => {
+                    codec::encode(&self.raft.append_entries(codec::decode(&payload)?).await)?
+                }
                 method::VOTE => codec::encode(&self.raft.vote(codec::decode(&payload)?).await)?,
-                method::ELECT => codec::encode(&self.raft.trigger().elect().await.map_err(|e| super::fatal(&e))?)?,
-                method::SNAPSHOT => codec::encode(&self.raft.install_snapshot(codec::decode(&payload)?).await)?,
-                other => return Err(Error::internal(format!("the meta group has no method {other}"))),
+                method::ELECT => codec::encode(
+                    &self.raft.trigger().elect().await.map_err(|e| super::fatal(&e))?,
+                )?,
+                method::SNAPSHOT => {
+                    codec::encode(&self.raft.install_snapshot(codec::decode(&payload)?).await)?
+                }
+                other => {
+                    return Err(Error::internal(format!("the meta group has no method {other}")));
+                }
             };
             Ok(answer.into())
         })

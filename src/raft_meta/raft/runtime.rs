@@ -29,7 +29,11 @@ impl AsyncRuntime for RaftRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        if eddyline_env::simulation::is_on() { eddyline_env::spawn::task("raft", future) } else { Tokio::spawn(future) }
+        if eddyline_env::simulation::is_on() {
+            eddyline_env::spawn::task("raft", future)
+        } else {
+            Tokio::spawn(future)
+        }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -40,11 +44,17 @@ impl AsyncRuntime for RaftRuntime {
         Tokio::sleep_until(deadline)
     }
 
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         Tokio::timeout(duration, future)
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: Self::Instant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         Tokio::timeout_at(deadline, future)
     }
 

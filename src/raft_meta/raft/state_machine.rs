@@ -12,8 +12,8 @@ use eddyline_protocol::codec;
 use eddyline_types::Result;
 use openraft::storage::RaftStateMachine;
 use openraft::{
-    AnyError, BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError, StorageIOError,
-    StoredMembership,
+    AnyError, BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
+    StorageError, StorageIOError, StoredMembership,
 };
 use parking_lot::Mutex;
 use std::io::Cursor;
@@ -98,7 +98,9 @@ impl MetaStateMachine {
 impl RaftStateMachine<TypeConfig> for MetaStateMachine {
     type SnapshotBuilder = MetaSnapshotBuilder;
 
-    async fn applied_state(&mut self) -> StorageResult<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
+    async fn applied_state(
+        &mut self,
+    ) -> StorageResult<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
         Ok((self.applied, self.membership.clone()))
     }
 
@@ -117,12 +119,17 @@ impl RaftStateMachine<TypeConfig> for MetaStateMachine {
                     CommandOutcomes::default()
                 }
                 EntryPayload::Normal(bytes) => {
-                    let command = MetaCommand::decode(&bytes.0).map_err(|e| StorageIOError::apply(entry.log_id, AnyError::new(&e)))?;
+                    let command = MetaCommand::decode(&bytes.0)
+                        .map_err(|e| StorageIOError::apply(entry.log_id, AnyError::new(&e)))?;
                     self.log_bytes += bytes.0.len();
                     let term = entry.log_id.leader_id.term;
                     let outcomes = CommandOutcomes(self.state.apply(&command, term));
                     if self.feed.receiver_count() > 0 {
-                        applied.push(AppliedCommand { number: self.state.commands, term, bytes: Some(Arc::new(bytes.0)) });
+                        applied.push(AppliedCommand {
+                            number: self.state.commands,
+                            term,
+                            bytes: Some(Arc::new(bytes.0)),
+                        });
                     }
                     outcomes
                 }
@@ -132,7 +139,9 @@ impl RaftStateMachine<TypeConfig> for MetaStateMachine {
         if !self.is_wal_enabled && self.state.codec >= codec::INCREMENTAL_COMMITS {
             self.is_wal_enabled = self.writer.try_enable_wal();
         }
-        if self.log_bytes > SNAPSHOT_LOG_BYTES && self.current.lock().as_ref().is_none_or(|(_, bytes)| self.log_bytes > bytes.len()) {
+        if self.log_bytes > SNAPSHOT_LOG_BYTES
+            && self.current.lock().as_ref().is_none_or(|(_, bytes)| self.log_bytes > bytes.len())
+        {
             self.snapshots_due.send_replace(());
         }
         for command in applied {
@@ -146,36 +155,56 @@ impl RaftStateMachine<TypeConfig> for MetaStateMachine {
         self.log_bytes = 0;
         let index = self.applied.map_or(0, |l| l.index);
         let term = self.applied.map_or(0, |l| l.leader_id.term);
-        let meta =
-            SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone(), snapshot_id: format!("{term}-{index}") };
-        MetaSnapshotBuilder { state: self.state.clone(), meta, writer: self.writer.clone(), current: self.current.clone() }
+        let meta = SnapshotMeta {
+            last_log_id: self.applied,
+            last_membership: self.membership.clone(),
+            snapshot_id: format!("{term}-{index}"),
+        };
+        MetaSnapshotBuilder {
+            state: self.state.clone(),
+            meta,
+            writer: self.writer.clone(),
+            current: self.current.clone(),
+        }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> StorageResult<Box<Cursor<Vec<u8>>>> {
         Ok(Box::default())
     }
 
-    async fn install_snapshot(&mut self, meta: &RaftSnapshotMeta, snapshot: Box<Cursor<Vec<u8>>>) -> StorageResult<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &RaftSnapshotMeta,
+        snapshot: Box<Cursor<Vec<u8>>>,
+    ) -> StorageResult<()> {
         let bytes = snapshot.into_inner();
-        let failed = |e: AnyError| StorageError::from(StorageIOError::read_snapshot(Some(meta.signature()), e));
+        let failed = |e: AnyError| {
+            StorageError::from(StorageIOError::read_snapshot(Some(meta.signature()), e))
+        };
         // Decode before writing: a snapshot that cannot be read must not replace one that can.
         MetaState::decode(&bytes).map_err(|e| failed(AnyError::new(&e)))?;
         store_snapshot(&self.writer, meta, &bytes).await?;
         self.load(meta, &bytes).map_err(|e| failed(AnyError::new(&e)))?;
         *self.current.lock() = Some((meta.clone(), Arc::new(bytes)));
-        let _ = self.feed.send(AppliedCommand { number: self.state.commands, term: 0, bytes: None });
+        let _ =
+            self.feed.send(AppliedCommand { number: self.state.commands, term: 0, bytes: None });
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> StorageResult<Option<Snapshot<TypeConfig>>> {
         let current = self.current.lock();
-        Ok(current.as_ref().map(|(meta, bytes)| Snapshot { meta: meta.clone(), snapshot: Box::new(Cursor::new(bytes.to_vec())) }))
+        Ok(current.as_ref().map(|(meta, bytes)| Snapshot {
+            meta: meta.clone(),
+            snapshot: Box::new(Cursor::new(bytes.to_vec())),
+        }))
     }
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for MetaSnapshotBuilder {
     async fn build_snapshot(&mut self) -> StorageResult<Snapshot<TypeConfig>> {
-        let failed = |e: AnyError| StorageError::from(StorageIOError::write_snapshot(Some(self.meta.signature()), e));
+        let failed = |e: AnyError| {
+            StorageError::from(StorageIOError::write_snapshot(Some(self.meta.signature()), e))
+        };
         let bytes = self.state.encode().map_err(|e| failed(AnyError::new(&e)))?;
         store_snapshot(&self.writer, &self.meta, &bytes).await?;
         metrics::gauge!("eddyline_raft_snapshot_bytes").set(bytes.len() as f64);
@@ -185,8 +214,14 @@ impl RaftSnapshotBuilder<TypeConfig> for MetaSnapshotBuilder {
     }
 }
 
-async fn store_snapshot(writer: &RaftLogWriter, meta: &RaftSnapshotMeta, state: &[u8]) -> StorageResult<()> {
-    let failed = |e: AnyError| StorageError::from(StorageIOError::write_snapshot(Some(meta.signature()), e));
-    let bytes = codec::encode(&(meta, CommandBytes(state.to_vec()))).map_err(|e| failed(AnyError::new(&e)))?;
+async fn store_snapshot(
+    writer: &RaftLogWriter,
+    meta: &RaftSnapshotMeta,
+    state: &[u8],
+) -> StorageResult<()> {
+    let failed =
+        |e: AnyError| StorageError::from(StorageIOError::write_snapshot(Some(meta.signature()), e));
+    let bytes = codec::encode(&(meta, CommandBytes(state.to_vec())))
+        .map_err(|e| failed(AnyError::new(&e)))?;
     writer.put_snapshot(bytes).await.map_err(|e| failed(AnyError::new(&e)))
 }

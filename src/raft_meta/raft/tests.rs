@@ -19,7 +19,8 @@ struct TestRaftMember {
 }
 
 fn free_addresses(count: usize) -> Vec<String> {
-    let sockets: Vec<TcpListener> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+    let sockets: Vec<TcpListener> =
+        (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     sockets.iter().map(|s| s.local_addr().unwrap().to_string()).collect()
 }
 
@@ -27,11 +28,26 @@ async fn start(dir: &Path, node: u64, voters: &BTreeMap<u64, String>) -> TestRaf
     start_over(RpcTransport::tcp(None), dir, node, voters).await
 }
 
-async fn start_over(transport: RpcTransport, dir: &Path, node: u64, voters: &BTreeMap<u64, String>) -> TestRaftMember {
+async fn start_over(
+    transport: RpcTransport,
+    dir: &Path,
+    node: u64,
+    voters: &BTreeMap<u64, String>,
+) -> TestRaftMember {
     let founds = Some(voters.clone());
-    let settings = RaftSettings { node, founds, transport, has_others: true, snapshot_after: 50, ..RaftSettings::default() };
+    let settings = RaftSettings {
+        node,
+        founds,
+        transport,
+        has_others: true,
+        snapshot_after: 50,
+        ..RaftSettings::default()
+    };
     let raft = RaftNode::open(&dir.join(node.to_string()), settings).await.unwrap();
-    let server = RpcServer::start(&voters[&node], Hello::new("eddyline", node), Arc::new(raft.service())).await.unwrap();
+    let server =
+        RpcServer::start(&voters[&node], Hello::new("eddyline", node), Arc::new(raft.service()))
+            .await
+            .unwrap();
     TestRaftMember { node: raft, _server: server }
 }
 
@@ -41,7 +57,10 @@ async fn write(members: &BTreeMap<u64, TestRaftMember>, upto: u64) -> u64 {
         loop {
             for (id, member) in members {
                 let term = member.node.stats().term;
-                let command = MetaCommand { term, changes: vec![MetaChange::ReserveEpochs { upto: Epoch(upto) }] };
+                let command = MetaCommand {
+                    term,
+                    changes: vec![MetaChange::ReserveEpochs { upto: Epoch(upto) }],
+                };
                 let result: Result<Vec<ChangeOutcome>> = member.node.write(&command).await;
                 if let Ok(outcomes) = result {
                     assert_eq!(outcomes, [ChangeOutcome::Done]);
@@ -88,7 +107,8 @@ async fn three_members_replicate_and_survive_the_loss_of_their_leader() {
     }
     members.insert(leader, start(dir.path(), leader, &voters).await);
     caught_up(&members[&leader], 399).await;
-    let states: Vec<_> = members.values().map(|m| m.node.state().borrow().encode().unwrap()).collect();
+    let states: Vec<_> =
+        members.values().map(|m| m.node.state().borrow().encode().unwrap()).collect();
     assert!(states.windows(2).all(|w| w[0] == w[1]), "replicas are equal byte by byte");
     for member in members.values() {
         member.node.shutdown().await;
@@ -118,7 +138,10 @@ async fn slow_handshakes_do_not_prevent_an_election() {
     let voters: BTreeMap<u64, String> = (1..).zip(free_addresses(3)).collect();
     let mut members = BTreeMap::new();
     for id in 1..=3 {
-        members.insert(id, start_over(RpcTransport::over(Arc::new(SlowSockets)), dir.path(), id, &voters).await);
+        members.insert(
+            id,
+            start_over(RpcTransport::over(Arc::new(SlowSockets)), dir.path(), id, &voters).await,
+        );
     }
     write(&members, 1).await;
     for member in members.values() {
@@ -144,7 +167,12 @@ async fn a_commit_costs_about_one_sync() {
         file.sync_data().unwrap();
         raw.push(eddyline_env::clock::monotonic_nanos() - started);
         let started = eddyline_env::clock::monotonic_nanos();
-        node.write(&MetaCommand { term, changes: vec![MetaChange::ReserveEpochs { upto: Epoch(n) }] }).await.unwrap();
+        node.write(&MetaCommand {
+            term,
+            changes: vec![MetaChange::ReserveEpochs { upto: Epoch(n) }],
+        })
+        .await
+        .unwrap();
         raft.push(eddyline_env::clock::monotonic_nanos() - started);
     }
     raw.sort_unstable();

@@ -44,7 +44,12 @@ impl WriteAheadLog {
         (0..file_bytes / PAGE_BYTES).try_for_each(|_| file.write_all(&[0; PAGE_BYTES]))?;
         file.sync_all()?;
         path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())?;
-        Ok(WriteAheadLog { file, pass: WalPass { salt: random::next_u64(), file_bytes }, offset: 0, entries: Vec::new() })
+        Ok(WriteAheadLog {
+            file,
+            pass: WalPass { salt: random::next_u64(), file_bytes },
+            offset: 0,
+            entries: Vec::new(),
+        })
     }
 
     /// Makes entries durable and takes them, unless they do not fit.
@@ -58,7 +63,8 @@ impl WriteAheadLog {
         if body.is_empty() || self.offset + HEADER_BYTES + body.len() > self.pass.file_bytes {
             return Ok(());
         }
-        let (length, checksum) = ((body.len() as u32).to_le_bytes(), crc32fast::hash(&body).to_le_bytes());
+        let (length, checksum) =
+            ((body.len() as u32).to_le_bytes(), crc32fast::hash(&body).to_le_bytes());
         let record = [&self.pass.salt.to_le_bytes()[..], &length, &checksum, &body].concat();
         self.file.write_all_at(&record, self.offset as u64)?;
         self.file.sync_data()?;
@@ -79,16 +85,22 @@ impl WalPass {
     pub fn read(&self, path: &Path) -> Result<EncodedEntries> {
         let file = std::fs::read(path)?;
         if file.len() != self.file_bytes {
-            return Err(Error::other(format!("it has {} bytes instead of {}", file.len(), self.file_bytes)));
+            return Err(Error::other(format!(
+                "it has {} bytes instead of {}",
+                file.len(),
+                self.file_bytes
+            )));
         }
         let (mut entries, mut offset) = (Vec::new(), 0);
-        let damaged = |offset: usize| Error::other(format!("the record at byte {offset} is damaged"));
+        let damaged =
+            |offset: usize| Error::other(format!("the record at byte {offset} is damaged"));
         while let Some(body) = self.record(&file[offset..]) {
             entries.extend(split_entries(body).ok_or_else(|| damaged(offset))?);
             offset += HEADER_BYTES + body.len();
         }
         let salt = self.salt.to_le_bytes();
-        let has_later_record = (offset..file.len()).any(|at| file[at] == salt[0] && self.record(&file[at..]).is_some());
+        let has_later_record = (offset..file.len())
+            .any(|at| file[at] == salt[0] && self.record(&file[at..]).is_some());
         if has_later_record { Err(damaged(offset)) } else { Ok(entries) }
     }
 
@@ -96,7 +108,8 @@ impl WalPass {
     fn record<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
         let (length, rest) = bytes.strip_prefix(&self.salt.to_le_bytes())?.split_first_chunk()?;
         let (checksum, rest) = rest.split_first_chunk()?;
-        rest.get(..u32::from_le_bytes(*length) as usize).filter(|body| !body.is_empty() && crc32fast::hash(body).to_le_bytes() == *checksum)
+        rest.get(..u32::from_le_bytes(*length) as usize)
+            .filter(|body| !body.is_empty() && crc32fast::hash(body).to_le_bytes() == *checksum)
     }
 }
 
@@ -128,9 +141,15 @@ mod tests {
         let last = wal.offset;
         wal.try_append(&mut entries(2..4)).unwrap();
         assert_eq!(wal.pass.read(file.path()).unwrap(), entries(0..4));
-        for (at, byte) in std::fs::read(file.path()).unwrap().into_iter().enumerate().take(wal.offset) {
+        for (at, byte) in
+            std::fs::read(file.path()).unwrap().into_iter().enumerate().take(wal.offset)
+        {
             wal.file.write_all_at(&[!byte], at as u64).unwrap();
-            assert_eq!(wal.pass.read(file.path()).ok(), (at >= last).then(|| entries(0..2)), "byte {at}");
+            assert_eq!(
+                wal.pass.read(file.path()).ok(),
+                (at >= last).then(|| entries(0..2)),
+                "byte {at}"
+            );
             wal.file.write_all_at(&[byte], at as u64).unwrap();
         }
         wal.file.set_len(last as u64).unwrap();

@@ -36,14 +36,19 @@ async fn child() {
     let dir = std::env::var(DIR).expect("the parent test names the directory");
     eddyline_env::failpoint::install_from_env().unwrap();
     let dir = Path::new(&dir);
-    let mut answers = OpenOptions::new().create(true).append(true).open(dir.join("answers")).unwrap();
+    let mut answers =
+        OpenOptions::new().create(true).append(true).open(dir.join("answers")).unwrap();
     let meta = start(dir).await;
     let mut tables: Vec<ObjectId> = meta.catalog().relations.keys().copied().collect();
     for n in 0.. {
         let id = meta
             .create(
                 eddyline_env::random::next_u64(),
-                crate::command::NewRelation::new(relation(&format!("t{}-{n}", std::process::id()), &[]), Some(graph(&[])), 0),
+                crate::command::NewRelation::new(
+                    relation(&format!("t{}-{n}", std::process::id()), &[]),
+                    Some(graph(&[])),
+                    0,
+                ),
             )
             .await
             .unwrap();
@@ -67,7 +72,8 @@ async fn check(dir: &Path, newest: &mut Epoch) {
     let meta = MetaHandle::open(dir, config()).await.unwrap();
     let catalog = meta.catalog();
     let text = std::fs::read_to_string(dir.join("answers")).unwrap_or_default();
-    let (mut created, mut dropping, mut dropped) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut created, mut dropping, mut dropped) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for line in text.lines() {
         let words: Vec<&str> = line.split(' ').collect();
         let id = ObjectId(words[1].parse().unwrap());
@@ -80,14 +86,21 @@ async fn check(dir: &Path, newest: &mut Epoch) {
                 *newest = (*newest).max(epoch);
                 if let Some(job) = catalog.jobs.get(&id.into()) {
                     let durable = meta.version().committed[&job.graph.tables[0].id];
-                    assert!(durable >= epoch, "table {id}: {epoch} was acknowledged, {durable} is there");
+                    assert!(
+                        durable >= epoch,
+                        "table {id}: {epoch} was acknowledged, {durable} is there"
+                    );
                 }
             }
             other => panic!("{other}"),
         }
     }
     for id in created.difference(&dropping) {
-        assert_eq!(catalog.jobs.get(&(*id).into()).map(|j| &j.status), Some(&JobStatus::Running), "created {id}");
+        assert_eq!(
+            catalog.jobs.get(&(*id).into()).map(|j| &j.status),
+            Some(&JobStatus::Running),
+            "created {id}"
+        );
     }
     for id in dropped {
         assert!(!catalog.relations.contains_key(&id), "dropped {id}");
@@ -99,7 +112,13 @@ async fn check(dir: &Path, newest: &mut Epoch) {
 async fn nothing_acknowledged_is_lost_wherever_the_process_dies() {
     let dir = tempfile::tempdir().unwrap();
     let mut newest = Epoch::ZERO;
-    let points = ["meta.before_write", "meta.log_append", "meta.log_appended", "meta.after_write", "meta.snapshot"];
+    let points = [
+        "meta.before_write",
+        "meta.log_append",
+        "meta.log_appended",
+        "meta.after_write",
+        "meta.snapshot",
+    ];
     for round in 0..3 {
         for (n, point) in points.iter().enumerate() {
             let hits = if *point == "meta.snapshot" { 1 + round } else { 2 + 5 * round + n };
@@ -120,7 +139,10 @@ async fn nothing_acknowledged_is_lost_wherever_the_process_dies() {
     // Epochs go on above all that was ever acknowledged.
     let meta = start(dir.path()).await;
     let id = meta
-        .create(eddyline_env::random::next_u64(), crate::command::NewRelation::new(relation("last", &[]), Some(graph(&[])), 0))
+        .create(
+            eddyline_env::random::next_u64(),
+            crate::command::NewRelation::new(relation("last", &[]), Some(graph(&[])), 0),
+        )
         .await
         .unwrap();
     assert!(meta.frontiers().jobs[&id.into()].collected > newest && newest > Epoch::ZERO);

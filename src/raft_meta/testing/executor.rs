@@ -54,12 +54,20 @@ impl ShardExecutor for FakeExecutor {
     async fn build(&self, build: BuildRequest) -> Result<()> {
         let BuildRequest { domain, attempt, jobs, .. } = build;
         let mut calls = self.calls.lock();
-        calls.builds.push((domain, attempt, jobs.iter().map(|j| (j.job.id, j.state_epoch)).collect()));
+        calls.builds.push((
+            domain,
+            attempt,
+            jobs.iter().map(|j| (j.job.id, j.state_epoch)).collect(),
+        ));
         if jobs.iter().any(|j| calls.broken.contains(&j.job.id)) {
             return Err(Error::internal("broken job"));
         }
         for job in jobs {
-            assert!(calls.running.insert(job.job.id, attempt).is_none(), "job {} is built twice", job.job.id);
+            assert!(
+                calls.running.insert(job.job.id, attempt).is_none(),
+                "job {} is built twice",
+                job.job.id
+            );
         }
         Ok(())
     }
@@ -86,14 +94,32 @@ impl ShardExecutor for FakeExecutor {
             let (domain, epoch) = (barrier.domain, barrier.epoch);
             if let Some(job) = failing {
                 let error = Error::internal("shard failed");
-                let _ = events.send(ExecutorEvent::Failed { domain, attempt, job, operator: "Fake".into(), error });
+                let _ = events.send(ExecutorEvent::Failed {
+                    domain,
+                    attempt,
+                    job,
+                    operator: "Fake".into(),
+                    error,
+                });
                 return;
             }
             let backfilled = jobs.to_vec();
-            let _ = events.send(ExecutorEvent::Collected { domain, attempt, epoch, backfilled, rows, awake: Vec::new() });
+            let _ = events.send(ExecutorEvent::Collected {
+                domain,
+                attempt,
+                epoch,
+                backfilled,
+                rows,
+                awake: Vec::new(),
+            });
             if barrier.kind == BarrierKind::Checkpoint {
                 eddyline_env::clock::sleep(delay).await;
-                let _ = events.send(ExecutorEvent::Uploaded { domain, attempt, epoch, delta: upload(epoch) });
+                let _ = events.send(ExecutorEvent::Uploaded {
+                    domain,
+                    attempt,
+                    epoch,
+                    delta: upload(epoch),
+                });
             }
         });
     }

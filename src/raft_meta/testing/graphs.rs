@@ -2,10 +2,13 @@
 
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_protocol::plan::{
-    EdgeFrom, FragmentGraph, FragmentHead, MaterializeMode, MaterializeNode, OperatorKind, OperatorNode, Parallelism,
+    EdgeFrom, FragmentGraph, FragmentHead, MaterializeMode, MaterializeNode, OperatorKind,
+    OperatorNode, Parallelism,
 };
 use eddyline_protocol::table::KeyColumn;
-use eddyline_protocol::{ColumnDef, Dispatch, Edge, Fragment, Relation, RelationKind, SstInfo, TableDesc, VersionDelta};
+use eddyline_protocol::{
+    ColumnDef, Dispatch, Edge, Fragment, Relation, RelationKind, SstInfo, TableDesc, VersionDelta,
+};
 use eddyline_types::{EdgeId, Epoch, FragmentId, JobId, ObjectId, OperatorId, TableId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -57,17 +60,36 @@ pub(crate) fn graph(reads: &[ObjectId]) -> FragmentGraph {
     for (n, upstream) in reads.iter().enumerate() {
         let edge = EdgeId(n as u32 + 1);
         let to = FragmentId(n as u32 + 1);
-        edges.push(Edge { id: edge, from: EdgeFrom::Relation(*upstream), to, columns: vec![0], dispatch: Dispatch::NoShuffle });
+        edges.push(Edge {
+            id: edge,
+            from: EdgeFrom::Relation(*upstream),
+            to,
+            columns: vec![0],
+            dispatch: Dispatch::NoShuffle,
+        });
         let progress = TableId(n as u32 + 3);
-        heads.push(FragmentHead::Backfill { edge, upstream: *upstream, table: TableId(1), columns: vec![0], progress });
+        heads.push(FragmentHead::Backfill {
+            edge,
+            upstream: *upstream,
+            table: TableId(1),
+            columns: vec![0],
+            progress,
+        });
     }
     let fragments = heads
         .into_iter()
         .enumerate()
         .map(|(n, head)| {
-            let materialize = MaterializeNode { relation: ObjectId(0), table: TableId(1), mode: MaterializeMode::Keyed };
-            let node =
-                OperatorNode { id: OperatorId(n as u32 * 2 + 2), kind: OperatorKind::Materialize(materialize), schema: schema.clone() };
+            let materialize = MaterializeNode {
+                relation: ObjectId(0),
+                table: TableId(1),
+                mode: MaterializeMode::Keyed,
+            };
+            let node = OperatorNode {
+                id: OperatorId(n as u32 * 2 + 2),
+                kind: OperatorKind::Materialize(materialize),
+                schema: schema.clone(),
+            };
             Fragment {
                 id: FragmentId(n as u32 + 1),
                 parallelism: match &head {
@@ -82,13 +104,27 @@ pub(crate) fn graph(reads: &[ObjectId]) -> FragmentGraph {
         })
         .collect();
     let tables = (1..=2 + reads.len() as u32).map(table).collect();
-    FragmentGraph { fragments, edges, tables, output: Some(FragmentId(1)), errors_table: TableId(2), expiries: Vec::new() }
+    FragmentGraph {
+        fragments,
+        edges,
+        tables,
+        output: Some(FragmentId(1)),
+        errors_table: TableId(2),
+        expiries: Vec::new(),
+    }
 }
 
 /// A delta with one file.
 pub(crate) fn upload(epoch: Epoch) -> VersionDelta {
     static OBJECTS: AtomicU64 = AtomicU64::new(0);
     let object = format!("sst-{}", OBJECTS.fetch_add(1, Ordering::Relaxed));
-    let sst = SstInfo { object, size_bytes: 1, rows: 1, tombstones: 0, tables: vec![], epochs: (epoch, epoch) };
+    let sst = SstInfo {
+        object,
+        size_bytes: 1,
+        rows: 1,
+        tombstones: 0,
+        tables: vec![],
+        epochs: (epoch, epoch),
+    };
     VersionDelta { added: vec![(0, sst)], ..VersionDelta::default() }
 }

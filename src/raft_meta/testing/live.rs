@@ -22,7 +22,11 @@ async fn start(dir: &Path) -> (MetaHandle, Arc<FakeExecutor>, FakeStore) {
 }
 
 async fn create(meta: &MetaHandle, name: &str, reads: &[ObjectId]) -> Result<ObjectId> {
-    meta.create(eddyline_env::random::next_u64(), crate::command::NewRelation::new(relation(name, reads), Some(graph(reads)), 0)).await
+    meta.create(
+        eddyline_env::random::next_u64(),
+        crate::command::NewRelation::new(relation(name, reads), Some(graph(reads)), 0),
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,14 +37,18 @@ async fn ddl_survives_restarts_and_names_are_unique() {
     let u = create(&meta, "u", &[]).await.unwrap();
     let v = create(&meta, "v", &[t, u]).await.unwrap();
     let taken = create(&meta, "v", &[t]).await.unwrap_err();
-    assert_eq!((taken.sqlstate(), taken.message()), (SqlState::DUPLICATE_TABLE, "relation \"v\" already exists"));
+    assert_eq!(
+        (taken.sqlstate(), taken.message()),
+        (SqlState::DUPLICATE_TABLE, "relation \"v\" already exists")
+    );
     let error = meta.drop_relations(vec![t]).await.unwrap_err();
     assert_eq!(error.sqlstate(), SqlState::DEPENDENT_OBJECTS);
     assert_eq!(error.detail(), Some("materialized view v depends on table t"));
     let domains = meta.status().await.unwrap().domains;
     assert_eq!(domains.len(), 1, "the view merged the domains of its tables: {domains:?}");
     let attach = executor.calls.lock().barriers.iter().any(|(b, jobs)| {
-        matches!(b.mutation.as_deref(), Some(BarrierMutation::Attach { edges }) if edges.len() == 2) && jobs.contains(&v.into())
+        matches!(b.mutation.as_deref(), Some(BarrierMutation::Attach { edges }) if edges.len() == 2)
+            && jobs.contains(&v.into())
     });
     assert!(attach);
     let before = meta.catalog();
@@ -88,12 +96,27 @@ async fn commits_are_waited_for_and_idle_domains_are_left_alone() {
     let from = executor.calls.lock().barriers.len();
     executor.send(ExecutorEvent::Wake { job: t.into(), after: None });
     eddyline_env::clock::sleep(Duration::from_millis(1600)).await;
-    let kinds: Vec<BarrierKind> = executor.calls.lock().barriers[from..].iter().map(|(b, _)| b.kind).collect();
-    assert!(kinds.contains(&BarrierKind::Plain) && kinds.contains(&BarrierKind::Checkpoint), "{kinds:?}");
+    let kinds: Vec<BarrierKind> =
+        executor.calls.lock().barriers[from..].iter().map(|(b, _)| b.kind).collect();
+    assert!(
+        kinds.contains(&BarrierKind::Plain) && kinds.contains(&BarrierKind::Checkpoint),
+        "{kinds:?}"
+    );
 
-    let error = meta.wait_committed(t.into(), generation, Epoch::MAX, Duration::from_millis(50)).await.unwrap_err();
+    let error = meta
+        .wait_committed(t.into(), generation, Epoch::MAX, Duration::from_millis(50))
+        .await
+        .unwrap_err();
     assert_eq!(error.sqlstate(), SqlState::QUERY_CANCELED);
-    assert!(!meta.commit_compaction(0, VersionDelta { removed: vec!["gone".into()], ..VersionDelta::default() }).await.unwrap());
+    assert!(
+        !meta
+            .commit_compaction(
+                0,
+                VersionDelta { removed: vec!["gone".into()], ..VersionDelta::default() }
+            )
+            .await
+            .unwrap()
+    );
     let history = meta.barriers().await.unwrap();
     assert!(history.windows(2).all(|w| w[0].epoch < w[1].epoch));
     assert!(history.iter().any(|r| r.commit_us.is_some()));
@@ -104,7 +127,10 @@ async fn commits_are_waited_for_and_idle_domains_are_left_alone() {
 async fn failures_roll_back_and_repeated_ones_quarantine_only_what_is_downstream() {
     let dir = tempfile::tempdir().unwrap();
     let config = CoordinatorConfig { max_failures: 2, ..CoordinatorConfig::default() };
-    let meta = MetaHandle::open(dir.path(), MetaConfig { coordinator: config, ..MetaConfig::default() }).await.unwrap();
+    let meta =
+        MetaHandle::open(dir.path(), MetaConfig { coordinator: config, ..MetaConfig::default() })
+            .await
+            .unwrap();
     let (executor, events) = FakeExecutor::new(Duration::from_millis(1));
     meta.start(executor.clone(), events, FakeStore::default()).await.unwrap();
     let t = create(&meta, "t", &[]).await.unwrap();
@@ -127,8 +153,16 @@ async fn failures_roll_back_and_repeated_ones_quarantine_only_what_is_downstream
     }
     let status = |id: ObjectId| meta.catalog().jobs[&id.into()].status.clone();
     let mut catalog = meta.watch_catalog();
-    tokio::time::timeout(LONG, catalog.wait_for(|c| c.jobs[&w.into()].status != JobStatus::Running)).await.unwrap().unwrap();
-    assert!(matches!(status(v), JobStatus::Quarantined { reason } if reason.contains("shard failed")));
+    tokio::time::timeout(
+        LONG,
+        catalog.wait_for(|c| c.jobs[&w.into()].status != JobStatus::Running),
+    )
+    .await
+    .unwrap()
+    .unwrap();
+    assert!(
+        matches!(status(v), JobStatus::Quarantined { reason } if reason.contains("shard failed"))
+    );
     assert_eq!(status(t), JobStatus::Running);
     assert!(meta.wait_ready(LONG).await);
     assert_eq!(executor.calls.lock().running.keys().copied().collect::<Vec<_>>(), [JobId::from(t)]);
@@ -143,7 +177,10 @@ async fn failures_roll_back_and_repeated_ones_quarantine_only_what_is_downstream
 async fn quarantined_jobs_go_on_unless_they_have_missed_something() {
     let dir = tempfile::tempdir().unwrap();
     let config = CoordinatorConfig { max_failures: 1, ..CoordinatorConfig::default() };
-    let meta = MetaHandle::open(dir.path(), MetaConfig { coordinator: config, ..MetaConfig::default() }).await.unwrap();
+    let meta =
+        MetaHandle::open(dir.path(), MetaConfig { coordinator: config, ..MetaConfig::default() })
+            .await
+            .unwrap();
     let (executor, events) = FakeExecutor::new(Duration::from_millis(1));
     meta.start(executor.clone(), events, FakeStore::default()).await.unwrap();
     let t = create(&meta, "t", &[]).await.unwrap();
@@ -153,7 +190,13 @@ async fn quarantined_jobs_go_on_unless_they_have_missed_something() {
         executor.calls.lock().failing.insert(id.into());
         assert!(meta.flush(LONG).await.is_err());
         let mut catalog = meta.watch_catalog();
-        tokio::time::timeout(LONG, catalog.wait_for(|c| c.jobs[&id.into()].status != JobStatus::Running)).await.unwrap().unwrap();
+        tokio::time::timeout(
+            LONG,
+            catalog.wait_for(|c| c.jobs[&id.into()].status != JobStatus::Running),
+        )
+        .await
+        .unwrap()
+        .unwrap();
     };
 
     // Both stood still.
@@ -188,7 +231,8 @@ async fn a_second_process_and_damaged_files_are_refused() {
     drop(meta);
     let file = dir.path().join("meta/raft.redb");
     let good = std::fs::read(&file).unwrap();
-    let mut worse: Vec<Vec<u8>> = vec![b"not a database".to_vec(), good[..good.len() / 2].to_vec(), vec![0; good.len()]];
+    let mut worse: Vec<Vec<u8>> =
+        vec![b"not a database".to_vec(), good[..good.len() / 2].to_vec(), vec![0; good.len()]];
     let mut flipped = good.clone();
     for at in (4096..flipped.len()).step_by(97) {
         flipped[at] ^= 0x5a;
@@ -196,7 +240,8 @@ async fn a_second_process_and_damaged_files_are_refused() {
     worse.push(flipped);
     for bytes in worse {
         std::fs::write(&file, bytes).unwrap();
-        let error = MetaHandle::open(dir.path(), MetaConfig::default()).await.map(|_| ()).unwrap_err();
+        let error =
+            MetaHandle::open(dir.path(), MetaConfig::default()).await.map(|_| ()).unwrap_err();
         assert_eq!(error.kind(), eddyline_types::ErrorKind::Corruption, "{error}");
         assert!(error.message().contains("raft.redb is damaged"), "{error}");
     }

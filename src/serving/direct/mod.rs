@@ -15,10 +15,14 @@ pub use nearest::VectorSearch;
 
 use crate::pin::ReadPoint;
 use crate::reader::RelationReader;
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt32Array, new_empty_array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt32Array, new_empty_array,
+};
 use arrow::compute::{concat, take, take_arrays};
 use arrow::datatypes::{DataType, SchemaRef};
-use eddyline_expr::direct::{DirectAggregate, DirectNode, DirectRead, DirectWindow, MAX_SCANNED_ROWS, group_numbers};
+use eddyline_expr::direct::{
+    DirectAggregate, DirectNode, DirectRead, DirectWindow, MAX_SCANNED_ROWS, group_numbers,
+};
 use eddyline_expr::memory;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result};
 use futures::future::BoxFuture;
@@ -41,7 +45,11 @@ enum DirectAbort {
 impl From<Error> for DirectAbort {
     fn from(error: Error) -> Self {
         // After a storage error a fallback would only wait for the store again.
-        if matches!(error.kind(), ErrorKind::User | ErrorKind::Internal) { DirectAbort::FallBack } else { DirectAbort::Failed(error) }
+        if matches!(error.kind(), ErrorKind::User | ErrorKind::Internal) {
+            DirectAbort::FallBack
+        } else {
+            DirectAbort::Failed(error)
+        }
     }
 }
 
@@ -94,7 +102,10 @@ impl DirectRows {
     }
 
     fn slice(&self, start: usize, count: usize) -> Self {
-        DirectRows { columns: self.columns.iter().map(|column| column.slice(start, count)).collect(), count }
+        DirectRows {
+            columns: self.columns.iter().map(|column| column.slice(start, count)).collect(),
+            count,
+        }
     }
 
     fn picked(&self, rows: &UInt32Array) -> DirectResult<Self> {
@@ -106,8 +117,16 @@ impl DirectRows {
         if self.columns.is_empty() || rows.iter().copied().eq(0..self.count as u32) {
             return Ok(DirectRows { columns: self.columns.clone(), count: rows.len() });
         }
-        let bytes = |row: usize| self.columns.iter().map(|column| memory::value_bytes(column, row..row + 1)).sum::<usize>();
-        require(self.bytes() * rows.len() <= MAX_BYTES || rows.iter().map(|row| bytes(*row as usize)).sum::<usize>() <= MAX_BYTES)?;
+        let bytes = |row: usize| {
+            self.columns
+                .iter()
+                .map(|column| memory::value_bytes(column, row..row + 1))
+                .sum::<usize>()
+        };
+        require(
+            self.bytes() * rows.len() <= MAX_BYTES
+                || rows.iter().map(|row| bytes(*row as usize)).sum::<usize>() <= MAX_BYTES,
+        )?;
         self.picked(&rows.to_vec().into())
     }
 
@@ -117,8 +136,11 @@ impl DirectRows {
             return Ok(parts.into_iter().max_by_key(|part| part.count).unwrap_or_default());
         }
         parts.retain(|part| part.count > 0);
-        let column = |at: usize| concat(&parts.iter().map(|part| part.columns[at].as_ref()).collect::<Vec<_>>());
-        let columns = (0..parts[0].columns.len()).map(column).collect::<std::result::Result<_, _>>()?;
+        let column = |at: usize| {
+            concat(&parts.iter().map(|part| part.columns[at].as_ref()).collect::<Vec<_>>())
+        };
+        let columns =
+            (0..parts[0].columns.len()).map(column).collect::<std::result::Result<_, _>>()?;
         Ok(DirectRows { columns, count: parts.iter().map(|part| part.count).sum() })
     }
 }
@@ -180,27 +202,45 @@ impl DirectRun<'_> {
             require(self.open(*relation)?.row_versions()? <= MAX_SCANNED_ROWS)?;
         }
         let DirectRows { columns, count } = self.node(&plan.root).await?;
-        Ok(RecordBatch::try_new_with_options(output.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(count)))?)
+        Ok(RecordBatch::try_new_with_options(
+            output.clone(),
+            columns,
+            &RecordBatchOptions::new().with_row_count(Some(count)),
+        )?)
     }
 
     fn open(&mut self, relation: ObjectId) -> DirectResult<Arc<RelationReader>> {
         if let Some(known) = self.readers.iter().find(|reader| reader.relation().id == relation) {
             return Ok(known.clone());
         }
-        let (point, reader) = (self.point, Arc::new(RelationReader::new(self.point, relation).map_err(|_| DirectAbort::FallBack)?));
+        let (point, reader) = (
+            self.point,
+            Arc::new(RelationReader::new(self.point, relation).map_err(|_| DirectAbort::FallBack)?),
+        );
         if let Some(table) = reader.relation().index.as_ref().map(|index| index.table) {
             require(point.catalog().all_indexes(table).any(|(index, _)| index.id == relation))?;
-            require(point.changes().of(table).is_none() && point.is_index_current(relation, table))?;
+            require(
+                point.changes().of(table).is_none() && point.is_index_current(relation, table),
+            )?;
         }
         self.readers.push(reader.clone());
         Ok(reader)
     }
 
     /// A reader of a relation that has the planned columns.
-    fn reader(&mut self, read: &DirectRead, types: &[DataType]) -> DirectResult<Arc<RelationReader>> {
+    fn reader(
+        &mut self,
+        read: &DirectRead,
+        types: &[DataType],
+    ) -> DirectResult<Arc<RelationReader>> {
         let reader = self.open(read.relation)?;
         let fields = reader.schema().fields();
-        require(read.columns.iter().zip(types).all(|(at, of)| fields.get(*at).is_some_and(|field| field.data_type() == of)))?;
+        require(
+            read.columns
+                .iter()
+                .zip(types)
+                .all(|(at, of)| fields.get(*at).is_some_and(|field| field.data_type() == of)),
+        )?;
         Ok(reader)
     }
 
@@ -214,16 +254,28 @@ impl DirectRun<'_> {
     fn node<'r>(&'r mut self, node: &'r DirectNode) -> BoxFuture<'r, DirectResult<DirectRows>> {
         match node {
             DirectNode::Select(select) => Box::pin(self.select(select)),
-            DirectNode::Aggregate { input, keys, calls } => Box::pin(async move { aggregated(&self.node(input).await?, *keys, calls) }),
-            DirectNode::Window { input, kept, calls } => Box::pin(async move { with_windows(&self.node(input).await?, *kept, calls) }),
+            DirectNode::Aggregate { input, keys, calls } => {
+                Box::pin(async move { aggregated(&self.node(input).await?, *keys, calls) })
+            }
+            DirectNode::Window { input, kept, calls } => {
+                Box::pin(async move { with_windows(&self.node(input).await?, *kept, calls) })
+            }
             DirectNode::Unnest(input) => Box::pin(async move {
                 let rows = self.node(input).await?;
                 self.unnested(rows)
             }),
-            DirectNode::Recursive { name, start, step, is_distinct } => Box::pin(self.recursion(name, [start, step], *is_distinct)),
-            DirectNode::WorkTable(name) => {
-                Box::pin(async move { Ok(self.work_tables.iter().rfind(|(own, _)| own == name).ok_or(DirectAbort::FallBack)?.1.clone()) })
+            DirectNode::Recursive { name, start, step, is_distinct } => {
+                Box::pin(self.recursion(name, [start, step], *is_distinct))
             }
+            DirectNode::WorkTable(name) => Box::pin(async move {
+                Ok(self
+                    .work_tables
+                    .iter()
+                    .rfind(|(own, _)| own == name)
+                    .ok_or(DirectAbort::FallBack)?
+                    .1
+                    .clone())
+            }),
             DirectNode::Union(inputs) => Box::pin(async move {
                 let mut parts = Vec::with_capacity(inputs.len());
                 for input in inputs {
@@ -241,9 +293,9 @@ impl DirectRun<'_> {
         let arrays = arrays.as_list_opt::<i32>().ok_or(DirectAbort::FallBack)?;
         let offsets = arrays.value_offsets();
         self.spend((offsets[rows.count] - offsets[0]) as usize, 0)?;
-        let pairs = (0..rows.count)
-            .filter(|row| arrays.is_valid(*row))
-            .flat_map(|row| (offsets[row]..offsets[row + 1]).map(move |at| (row as u32, at as u32)));
+        let pairs = (0..rows.count).filter(|row| arrays.is_valid(*row)).flat_map(|row| {
+            (offsets[row]..offsets[row + 1]).map(move |at| (row as u32, at as u32))
+        });
         let (owners, elements): (Vec<u32>, Vec<u32>) = pairs.unzip();
         let mut rows = rows.repeated(&owners)?;
         rows.columns.push(take(arrays.values(), &UInt32Array::from(elements), None)?);
@@ -251,9 +303,14 @@ impl DirectRun<'_> {
     }
 }
 
-fn aggregated(input: &DirectRows, keys: usize, calls: &[DirectAggregate]) -> DirectResult<DirectRows> {
+fn aggregated(
+    input: &DirectRows,
+    keys: usize,
+    calls: &[DirectAggregate],
+) -> DirectResult<DirectRows> {
     let keys = &input.columns[..keys];
-    let (groups, firsts) = if keys.is_empty() { (vec![0; input.count], vec![0]) } else { group_numbers(keys)? };
+    let (groups, firsts) =
+        if keys.is_empty() { (vec![0; input.count], vec![0]) } else { group_numbers(keys)? };
     let count = firsts.len();
     let mut columns = take_arrays(keys, &UInt32Array::from(firsts), None)?;
     memory::within(MAX_BYTES, || {
@@ -266,10 +323,18 @@ fn aggregated(input: &DirectRows, keys: usize, calls: &[DirectAggregate]) -> Dir
 }
 
 /// As in PostgreSQL, the rows come in the order of the last window.
-fn with_windows(input: &DirectRows, kept: usize, calls: &[DirectWindow]) -> DirectResult<DirectRows> {
+fn with_windows(
+    input: &DirectRows,
+    kept: usize,
+    calls: &[DirectWindow],
+) -> DirectResult<DirectRows> {
     let collecting = calls.iter().filter(|call| call.collects).count();
-    require(input.count <= MAX_WINDOW_ROWS && collecting * input.bytes().max(input.count) * input.count <= MAX_BYTES)?;
-    let (mut rows, mut last_order) = (DirectRows { columns: input.columns[..kept].to_vec(), count: input.count }, None);
+    require(
+        input.count <= MAX_WINDOW_ROWS
+            && collecting * input.bytes().max(input.count) * input.count <= MAX_BYTES,
+    )?;
+    let (mut rows, mut last_order) =
+        (DirectRows { columns: input.columns[..kept].to_vec(), count: input.count }, None);
     for call in calls {
         let (values, order) = call.evaluate(&input.columns, input.count)?;
         rows.columns.push(values);

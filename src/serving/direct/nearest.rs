@@ -32,31 +32,51 @@ impl DirectRun<'_> {
         let search = self.search.ok_or(DirectAbort::FallBack)?;
         let reader = self.reader(table, &select.joins[0].types)?;
         let (desc, value) = (reader.desc(), self.column(&read.query, &ONE_ROW).await?);
-        let is_usable = reader.has_only_stored_rows() && self.point.is_index_current(read.index, table.relation);
+        let is_usable = reader.has_only_stored_rows()
+            && self.point.is_index_current(read.index, table.relation);
         let query = VectorColumn::new(&value)
             .get(0)
             .filter(|_| is_usable && desc.key_columns() == reader.relation().key)
             .ok_or(DirectAbort::FallBack)?;
-        let entry_keys =
-            KeyCodec::new(desc.key.iter().map(|key| KeyField::ascending(desc.schema.field(key.column).data_type().clone())).collect())?;
+        let entry_keys = KeyCodec::new(
+            desc.key
+                .iter()
+                .map(|key| KeyField::ascending(desc.schema.field(key.column).data_type().clone()))
+                .collect(),
+        )?;
         let (mut parts, mut found, mut seen) = (Vec::new(), 0, HashSet::new());
         let (mut ef, mut step) = (search.ef.max(wanted), wanted);
         while found < wanted {
             let nearest = match ef <= search.max_rows.max(search.ef) {
-                true => search.replicas.nearest(self.point, read.index, query, ef).await?.ok_or(DirectAbort::FallBack)?,
+                true => search
+                    .replicas
+                    .nearest(self.point, read.index, query, ef)
+                    .await?
+                    .ok_or(DirectAbort::FallBack)?,
                 false => return Err(DirectAbort::FallBack),
             };
             let is_exhausted = nearest.len() < ef;
             let mut fresh = nearest.into_iter().filter(|key| seen.insert(key.clone())).peekable();
             while found < wanted && fresh.peek().is_some() {
-                let keys = BinaryArray::from_iter_values(fresh.by_ref().take(step).collect::<Vec<_>>());
-                let batch = reader.get(&desc.key_codec()?.encode(&entry_keys.decode(&keys)?, keys.len())?, &table.columns).await?.1;
+                let keys =
+                    BinaryArray::from_iter_values(fresh.by_ref().take(step).collect::<Vec<_>>());
+                let batch = reader
+                    .get(
+                        &desc.key_codec()?.encode(&entry_keys.decode(&keys)?, keys.len())?,
+                        &table.columns,
+                    )
+                    .await?
+                    .1;
                 let rows = self.completed(select, batch.into()).await?;
                 self.spend(rows.count, 0)?;
                 (found, step) = (found + rows.count, (2 * step).min(1024));
                 parts.push(rows);
             }
-            ef = if is_exhausted || ef >= search.max_rows { usize::MAX } else { (4 * ef).min(search.max_rows) };
+            ef = if is_exhausted || ef >= search.max_rows {
+                usize::MAX
+            } else {
+                (4 * ef).min(search.max_rows)
+            };
         }
         DirectRows::together(parts)
     }

@@ -8,7 +8,12 @@ use eddyline_types::key::canonical;
 const ROUND_ROWS: usize = 32;
 
 impl DirectRun<'_> {
-    pub(super) async fn recursion(&mut self, name: &str, [start, step]: [&DirectNode; 2], is_distinct: bool) -> DirectResult<DirectRows> {
+    pub(super) async fn recursion(
+        &mut self,
+        name: &str,
+        [start, step]: [&DirectNode; 2],
+        is_distinct: bool,
+    ) -> DirectResult<DirectRows> {
         let mut rounds = Vec::new();
         let mut found = self.node(start).await?;
         loop {
@@ -32,7 +37,8 @@ impl DirectRun<'_> {
         let seen: usize = rounds.iter().map(|round| round.count).sum();
         self.spend(seen, 0)?;
         let all = DirectRows::together(rounds.iter().cloned().chain([found]).collect())?;
-        let (_, firsts) = group_numbers(&all.columns.iter().map(canonical).collect::<Result<Vec<_>, _>>()?)?;
+        let (_, firsts) =
+            group_numbers(&all.columns.iter().map(canonical).collect::<Result<Vec<_>, _>>()?)?;
         all.picked(&firsts.into_iter().filter(|row| *row as usize >= seen).collect())
     }
 }

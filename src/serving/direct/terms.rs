@@ -30,11 +30,15 @@ impl DirectRun<'_> {
             for ((key, operator, _), values) in terms.conditions.iter().zip(&operands) {
                 search.add(*key, *operator, values, row)?;
             }
-            let found = TermIndex { index: &index, table: &table }.search(&search, MAX_ROWS - self.rows).await?;
+            let found = TermIndex { index: &index, table: &table }
+                .search(&search, MAX_ROWS - self.rows)
+                .await?;
             let found = found.ok_or(DirectAbort::FallBack)?;
             self.spend(STEP_ROWS + found.keys.len(), 0)?;
             let mut rows = match found.is_exact {
-                true if read.columns.is_empty() => DirectRows { columns: Vec::new(), count: found.keys.len() },
+                true if read.columns.is_empty() => {
+                    DirectRows { columns: Vec::new(), count: found.keys.len() }
+                }
                 true => self.get(&table, &found.keys, &read.columns).await?.1,
                 false => {
                     let mut rows = self.get(&table, &found.keys, &terms.checked.columns).await?.1;

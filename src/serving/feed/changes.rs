@@ -3,7 +3,9 @@
 //! Within a commit, changes come in key order, however they are stored. A reader can therefore resume inside a commit by counting rows.
 
 use crate::reader::RelationReader;
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions,
+};
 use arrow::compute::{concat, concat_batches, interleave};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use arrow_row::{RowConverter, SortField};
@@ -39,14 +41,28 @@ pub struct ChangeBatch {
 }
 
 impl ChangeBatch {
-    pub(super) fn new(relation: ObjectId, epoch: Epoch, is_last: bool, kinds: Vec<i16>, rows: RecordBatch, columns: Vec<usize>) -> Self {
+    pub(super) fn new(
+        relation: ObjectId,
+        epoch: Epoch,
+        is_last: bool,
+        kinds: Vec<i16>,
+        rows: RecordBatch,
+        columns: Vec<usize>,
+    ) -> Self {
         ChangeBatch { relation, epoch, is_last, kinds, rows, columns, text: OnceLock::new() }
     }
 
     /// Drops the first `count` changes.
     pub(super) fn skip(&self, count: usize) -> Self {
         let rows = self.rows.slice(count, self.kinds.len() - count);
-        ChangeBatch::new(self.relation, self.epoch, self.is_last, self.kinds[count..].to_vec(), rows, self.columns.clone())
+        ChangeBatch::new(
+            self.relation,
+            self.epoch,
+            self.is_last,
+            self.kinds[count..].to_vec(),
+            rows,
+            self.columns.clone(),
+        )
     }
 }
 
@@ -59,13 +75,19 @@ struct CommitSpan {
 }
 
 /// Streams the commits after an epoch, up to the reader's, in order. Their history must be retained.
-pub(super) async fn changes(reader: RelationReader, after: Epoch) -> Result<BoxStream<'static, Result<ChangeBatch>>> {
+pub(super) async fn changes(
+    reader: RelationReader,
+    after: Epoch,
+) -> Result<BoxStream<'static, Result<ChangeBatch>>> {
     let upto = reader.epoch();
     let written = reader.snapshot().written(reader.desc().id, after).await?;
     let spans = match written.rows() {
         0 => vec![],
         rows if rows <= MAX_SORTED_VERSIONS => vec![CommitSpan { after, upto, is_large: false }],
-        _ => spans(after, written.epochs(after).await?.into_iter().filter(|(epoch, _)| *epoch <= upto)),
+        _ => spans(
+            after,
+            written.epochs(after).await?.into_iter().filter(|(epoch, _)| *epoch <= upto),
+        ),
     };
     let work = Arc::new((reader, written));
     let parts = futures::stream::iter(spans).then(move |span| {
@@ -100,28 +122,44 @@ fn spans(mut after: Epoch, commits: impl Iterator<Item = (Epoch, u64)>) -> Vec<C
 }
 
 /// One commit with many rows, block by block.
-fn large(work: Arc<(RelationReader, RowVersionBlocks)>, span: CommitSpan) -> BoxStream<'static, Result<ChangeBatch>> {
+fn large(
+    work: Arc<(RelationReader, RowVersionBlocks)>,
+    span: CommitSpan,
+) -> BoxStream<'static, Result<ChangeBatch>> {
     let blocks = work.1.read_by_key(span.after, span.upto);
     let reader = work.0.clone();
     let parts = blocks.and_then(move |group| {
         let reader = reader.clone();
         async move {
-            let parts = ChangedVersions::new(&reader, span.after, group).await?.parts(Some(span.upto))?;
+            let parts =
+                ChangedVersions::new(&reader, span.after, group).await?.parts(Some(span.upto))?;
             Ok(futures::stream::iter(parts.into_iter().map(Ok)))
         }
     });
-    let end = visible(&work.0)
-        .map(|(schema, shown)| ChangeBatch::new(work.0.relation().id, span.upto, true, vec![], RecordBatch::new_empty(schema), shown));
+    let end = visible(&work.0).map(|(schema, shown)| {
+        ChangeBatch::new(
+            work.0.relation().id,
+            span.upto,
+            true,
+            vec![],
+            RecordBatch::new_empty(schema),
+            shown,
+        )
+    });
     parts.try_flatten().chain(futures::stream::once(async move { end })).boxed()
 }
 
 /// Columns that a client sees.
 pub(super) fn visible(reader: &RelationReader) -> Result<(SchemaRef, Vec<usize>)> {
-    let shown: Vec<usize> = (0..reader.relation().columns.len()).filter(|c| !reader.relation().columns[*c].hidden).collect();
+    let shown: Vec<usize> = (0..reader.relation().columns.len())
+        .filter(|c| !reader.relation().columns[*c].hidden)
+        .collect();
     let stored = reader.schema();
     let field = |at: &usize| match reader.relation().columns[*at].scalar_type {
         // See `Catalog::label_text_views`.
-        Some(eddyline_types::SqlType::Text) if *stored.field(*at).data_type() == DataType::Utf8View => {
+        Some(eddyline_types::SqlType::Text)
+            if *stored.field(*at).data_type() == DataType::Utf8View =>
+        {
             stored.field(*at).clone().with_data_type(DataType::Utf8)
         }
         _ => stored.field(*at).clone(),
@@ -155,7 +193,9 @@ impl ChangedVersions {
         let (schema, shown) = visible(reader)?;
         let stored = &reader.desc().schema;
         let relation = reader.relation().id;
-        let each = |column: &dyn Fn(&RowVersions) -> &dyn Array| concat(&all.iter().map(column).collect::<Vec<_>>());
+        let each = |column: &dyn Fn(&RowVersions) -> &dyn Array| {
+            concat(&all.iter().map(column).collect::<Vec<_>>())
+        };
         if all.is_empty() {
             let empty = || RecordBatch::new_empty(stored.clone());
             let keys = BinaryArray::from_vec(vec![]);
@@ -175,31 +215,59 @@ impl ChangedVersions {
             });
         }
         let keys = each(&|w| &w.keys)?.as_binary::<i32>().clone();
-        let epochs = each(&|w| &w.epochs)?.as_primitive::<arrow::datatypes::UInt64Type>().values().to_vec();
-        let is_deleted: Vec<bool> = each(&|w| &w.is_deleted)?.as_boolean().values().iter().collect();
+        let epochs =
+            each(&|w| &w.epochs)?.as_primitive::<arrow::datatypes::UInt64Type>().values().to_vec();
+        let is_deleted: Vec<bool> =
+            each(&|w| &w.is_deleted)?.as_boolean().values().iter().collect();
         let rows = concat_batches(stored, all.iter().map(|w| &w.rows))?;
         let mut order: Vec<u32> = (0..keys.len() as u32).collect();
         order.sort_unstable_by(|a, b| {
             let of = |n: u32| (keys.value(n as usize), epochs[n as usize]);
             of(*a).cmp(&of(*b))
         });
-        let first = |i: usize| i == 0 || keys.value(order[i] as usize) != keys.value(order[i - 1] as usize);
+        let first =
+            |i: usize| i == 0 || keys.value(order[i] as usize) != keys.value(order[i - 1] as usize);
         let firsts: Vec<usize> = (0..order.len()).filter(|i| first(*i)).collect();
         let mut old = vec![None; order.len()];
         let mut before = RecordBatch::new_empty(stored.clone());
         // Append-only rows have no before image, unless they have multiplicities.
         if !reader.relation().append_only || reader.is_weighted() {
-            let wanted = BinaryArray::from_iter_values(firsts.iter().map(|i| keys.value(order[*i] as usize)));
+            let wanted = BinaryArray::from_iter_values(
+                firsts.iter().map(|i| keys.value(order[*i] as usize)),
+            );
             let table = reader.desc().id;
-            let (snapshot, epoch) = reader.snapshot().clone().at(table, after).ok_or_else(|| super::changes_expired(reader, after))?;
+            let (snapshot, epoch) = reader
+                .snapshot()
+                .clone()
+                .at(table, after)
+                .ok_or_else(|| super::changes_expired(reader, after))?;
             let (positions, found) = snapshot.get(table, epoch, &wanted, None).await?;
-            positions.iter().enumerate().for_each(|(row, position)| old[firsts[*position]] = Some(row as u32));
+            positions
+                .iter()
+                .enumerate()
+                .for_each(|(row, position)| old[firsts[*position]] = Some(row as u32));
             before = found;
         }
-        let weight = |batch: &RecordBatch| batch.columns().last().and_then(|c| c.as_any().downcast_ref::<Int64Array>()).cloned();
+        let weight = |batch: &RecordBatch| {
+            batch.columns().last().and_then(|c| c.as_any().downcast_ref::<Int64Array>()).cloned()
+        };
         let weights = reader.is_weighted().then(|| weight(&rows).zip(weight(&before)));
-        let weights = weights.map(|w| w.ok_or_else(|| Error::corruption("a multiset's rows have no weights"))).transpose()?;
-        Ok(ChangedVersions { relation, schema, shown, keys, epochs, is_deleted, rows, before, order, old, weights })
+        let weights = weights
+            .map(|w| w.ok_or_else(|| Error::corruption("a multiset's rows have no weights")))
+            .transpose()?;
+        Ok(ChangedVersions {
+            relation,
+            schema,
+            shown,
+            keys,
+            epochs,
+            is_deleted,
+            rows,
+            before,
+            order,
+            old,
+            weights,
+        })
     }
 
     /// Splits the changes into batches by commit. With `of`, they are only a part of that commit.
@@ -214,7 +282,10 @@ impl ChangedVersions {
             let mut commit = VecDeque::from([&rest[..end]]);
             while let Some(changes) = commit.pop_front() {
                 // Keep both halves of an update in one batch.
-                let cut = if changes.get(CHANGE_BATCH_ROWS).is_some_and(|(_, kind, _)| *kind == change::AFTER) {
+                let cut = if changes
+                    .get(CHANGE_BATCH_ROWS)
+                    .is_some_and(|(_, kind, _)| *kind == change::AFTER)
+                {
                     CHANGE_BATCH_ROWS + 1
                 } else {
                     CHANGE_BATCH_ROWS
@@ -244,21 +315,28 @@ impl ChangedVersions {
         let mut changes = Vec::with_capacity(self.order.len());
         for (i, version) in self.order.iter().map(|v| *v as usize).enumerate() {
             let before = match i.checked_sub(1).map(|i| self.order[i] as usize) {
-                Some(last) if self.keys.value(last) == self.keys.value(version) => (!self.is_deleted[last]).then_some((0, last)),
+                Some(last) if self.keys.value(last) == self.keys.value(version) => {
+                    (!self.is_deleted[last]).then_some((0, last))
+                }
                 _ => self.old[i].map(|row| (1, row as usize)),
             };
             let now = (!self.is_deleted[version]).then_some((0, version));
             let epoch = self.epochs[version];
             if self.weights.is_some() {
                 let more = now.map_or(0, |p| self.weight(p)) - before.map_or(0, |p| self.weight(p));
-                let (kind, place) = if more > 0 { (change::PUT, now) } else { (change::DELETE, before) };
-                changes.extend(place.into_iter().flat_map(|p| std::iter::repeat_n((epoch, kind, p), more.unsigned_abs() as usize)));
+                let (kind, place) =
+                    if more > 0 { (change::PUT, now) } else { (change::DELETE, before) };
+                changes.extend(place.into_iter().flat_map(|p| {
+                    std::iter::repeat_n((epoch, kind, p), more.unsigned_abs() as usize)
+                }));
                 continue;
             }
             match (before, now) {
                 (None, Some(now)) => changes.push((epoch, change::PUT, now)),
                 (Some(before), None) => changes.push((epoch, change::DELETE, before)),
-                (Some(before), Some(now)) => changes.extend([(epoch, change::BEFORE, before), (epoch, change::AFTER, now)]),
+                (Some(before), Some(now)) => {
+                    changes.extend([(epoch, change::BEFORE, before), (epoch, change::AFTER, now)])
+                }
                 (None, None) => {}
             }
         }
@@ -266,17 +344,27 @@ impl ChangedVersions {
     }
 
     fn weight(&self, (batch, row): DeltaRowIndex) -> i64 {
-        self.weights.as_ref().map_or(0, |(now, before)| if batch == 0 { now.value(row) } else { before.value(row) })
+        self.weights
+            .as_ref()
+            .map_or(0, |(now, before)| if batch == 0 { now.value(row) } else { before.value(row) })
     }
 
     /// Between two commits a row may have changed and changed back.
     fn forget_unchanged(&self, changes: &mut Vec<(u64, i16, DeltaRowIndex)>) -> Result<()> {
-        let places = |kind| changes.iter().filter(move |(_, k, _)| *k == kind).map(|(_, _, place)| *place).collect::<Vec<_>>();
+        let places = |kind| {
+            changes
+                .iter()
+                .filter(move |(_, k, _)| *k == kind)
+                .map(|(_, _, place)| *place)
+                .collect::<Vec<_>>()
+        };
         let (before, after) = (places(change::BEFORE), places(change::AFTER));
         if before.is_empty() {
             return Ok(());
         }
-        let converter = RowConverter::new(self.schema.fields().iter().map(|f| SortField::new(f.data_type().clone())).collect())?;
+        let converter = RowConverter::new(
+            self.schema.fields().iter().map(|f| SortField::new(f.data_type().clone())).collect(),
+        )?;
         let before = converter.convert_columns(self.gather(&before)?.columns())?;
         let after = converter.convert_columns(self.gather(&after)?.columns())?;
         let mut is_same = before.iter().zip(after.iter()).map(|(b, a)| b == a);
@@ -293,18 +381,33 @@ impl ChangedVersions {
     }
 
     fn gather(&self, places: &[DeltaRowIndex]) -> Result<RecordBatch> {
-        let column =
-            |c: &usize| -> Result<ArrayRef> { Ok(interleave(&[self.rows.column(*c).as_ref(), self.before.column(*c).as_ref()], places)?) };
+        let column = |c: &usize| -> Result<ArrayRef> {
+            Ok(interleave(
+                &[self.rows.column(*c).as_ref(), self.before.column(*c).as_ref()],
+                places,
+            )?)
+        };
         let columns = self.shown.iter().map(column).collect::<Result<Vec<_>>>()?;
         in_schema(&self.schema, &columns, places.len())
     }
 }
 
 /// Stored columns in the schema of [`visible`].
-pub(super) fn in_schema(schema: &SchemaRef, columns: &[ArrayRef], rows: usize) -> Result<RecordBatch> {
-    let columns = columns.iter().zip(schema.fields()).map(|(column, field)| arrow::compute::cast(column, field.data_type()));
+pub(super) fn in_schema(
+    schema: &SchemaRef,
+    columns: &[ArrayRef],
+    rows: usize,
+) -> Result<RecordBatch> {
+    let columns = columns
+        .iter()
+        .zip(schema.fields())
+        .map(|(column, field)| arrow::compute::cast(column, field.data_type()));
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    Ok(RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_, _>>()?, &options)?)
+    Ok(RecordBatch::try_new_with_options(
+        schema.clone(),
+        columns.collect::<Result<_, _>>()?,
+        &options,
+    )?)
 }
 
 #[cfg(test)]
@@ -313,9 +416,15 @@ mod tests {
 
     #[test]
     fn small_commits_are_read_together_and_large_ones_alone() {
-        let commits = [(3, 10), (5, MAX_SORTED_VERSIONS - 10), (6, 1), (9, MAX_SORTED_VERSIONS + 1), (12, 4)].map(|(e, n)| (Epoch(e), n));
+        let commits =
+            [(3, 10), (5, MAX_SORTED_VERSIONS - 10), (6, 1), (9, MAX_SORTED_VERSIONS + 1), (12, 4)]
+                .map(|(e, n)| (Epoch(e), n));
         let wanted = [(1, 5, false), (5, 6, false), (6, 9, true), (9, 12, false)];
-        let wanted = wanted.map(|(after, upto, is_large)| CommitSpan { after: Epoch(after), upto: Epoch(upto), is_large });
+        let wanted = wanted.map(|(after, upto, is_large)| CommitSpan {
+            after: Epoch(after),
+            upto: Epoch(upto),
+            is_large,
+        });
         assert_eq!(spans(Epoch(1), commits.into_iter()), wanted);
     }
 }

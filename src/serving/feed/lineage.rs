@@ -29,9 +29,12 @@ impl FeedLineage {
         if !catalog.relations.contains_key(&newest) {
             return Ok(None);
         }
-        let mut lineage = FeedLineage { current: RelationReader::new(point, newest)?, predecessors: Vec::new() };
+        let mut lineage =
+            FeedLineage { current: RelationReader::new(point, newest)?, predecessors: Vec::new() };
         let earlier = |later: &&ReplacedRelation| catalog.predecessor(later.relation.id);
-        for old in std::iter::successors(catalog.predecessor(newest), earlier).take_while(|old| old.continues_feed) {
+        for old in std::iter::successors(catalog.predecessor(newest), earlier)
+            .take_while(|old| old.continues_feed)
+        {
             let reader = RelationReader::of_replaced(point.snapshot(), old);
             // The catalog may be ahead of the snapshot.
             if lineage.current.epoch() < old.epoch {
@@ -46,9 +49,13 @@ impl FeedLineage {
     /// All changes after this epoch are retained.
     pub fn first_epoch(&self) -> Epoch {
         let first_of = |reader: &RelationReader| reader.snapshot().first_epoch(reader.desc().id);
-        let mut first = first_of(&self.current).map_or(self.current.epoch(), |first| first.min(self.current.epoch()));
+        let mut first = first_of(&self.current)
+            .map_or(self.current.epoch(), |first| first.min(self.current.epoch()));
         for (old, swap) in &self.predecessors {
-            let Some(earlier) = first_of(old).filter(|earlier| first <= *swap && earlier < swap) else { break };
+            let Some(earlier) = first_of(old).filter(|earlier| first <= *swap && earlier < swap)
+            else {
+                break;
+            };
             first = earlier;
         }
         first
@@ -56,14 +63,21 @@ impl FeedLineage {
 
     /// Fails unless all changes after an epoch are retained.
     pub fn check_history(&self, after: Epoch) -> Result<()> {
-        if self.first_epoch() <= after { Ok(()) } else { Err(changes_expired(&self.current, after)) }
+        if self.first_epoch() <= after {
+            Ok(())
+        } else {
+            Err(changes_expired(&self.current, after))
+        }
     }
 
     /// The commits after an epoch, in order. The work is in the stream.
     pub fn changes(self, after: Epoch) -> Result<BoxStream<'static, Result<ChangeBatch>>> {
         self.check_history(after)?;
         let own = |reader: RelationReader, after: Epoch| {
-            stream::iter((reader.epoch() > after).then_some(reader)).then(move |reader| changes(reader, after)).try_flatten().boxed()
+            stream::iter((reader.epoch() > after).then_some(reader))
+                .then(move |reader| changes(reader, after))
+                .try_flatten()
+                .boxed()
         };
         let mut parts = Vec::new();
         let mut later = self.current;
@@ -77,24 +91,52 @@ impl FeedLineage {
 }
 
 /// Deletes and inserts in the new relation's columns. Added columns are NULL in the old rows.
-fn swap_commit(old: &RelationReader, new: &RelationReader, swap: Epoch) -> Result<BoxStream<'static, Result<ChangeBatch>>> {
+fn swap_commit(
+    old: &RelationReader,
+    new: &RelationReader,
+    swap: Epoch,
+) -> Result<BoxStream<'static, Result<ChangeBatch>>> {
     let (schema, shown) = visible(new)?;
     let side = |reader: &RelationReader, epoch: Epoch| {
-        let (snapshot, epoch) = reader.snapshot().clone().at(reader.desc().id, epoch).ok_or_else(|| changes_expired(reader, epoch))?;
-        let columns = schema.fields().iter().map(|field| reader.relation().position_of(field.name()));
-        Result::<_>::Ok(DifferenceSide { snapshot, epoch, projection: TableProjection::new(reader.relation(), reader.desc(), columns) })
+        let (snapshot, epoch) = reader
+            .snapshot()
+            .clone()
+            .at(reader.desc().id, epoch)
+            .ok_or_else(|| changes_expired(reader, epoch))?;
+        let columns =
+            schema.fields().iter().map(|field| reader.relation().position_of(field.name()));
+        Result::<_>::Ok(DifferenceSide {
+            snapshot,
+            epoch,
+            projection: TableProjection::new(reader.relation(), reader.desc(), columns),
+        })
     };
     let sides = [side(old, old.epoch())?, side(new, swap)?];
-    let schema: SchemaRef =
-        Schema::new(Vec::from_iter(schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)))).into();
+    let schema: SchemaRef = Schema::new(Vec::from_iter(
+        schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)),
+    ))
+    .into();
     let id = new.relation().id;
-    let end = ChangeBatch::new(id, swap, true, Vec::new(), RecordBatch::new_empty(schema.clone()), shown.clone());
+    let end = ChangeBatch::new(
+        id,
+        swap,
+        true,
+        Vec::new(),
+        RecordBatch::new_empty(schema.clone()),
+        shown.clone(),
+    );
     let batch = move |chunk: Result<Chunk>| {
         let chunk = chunk?;
-        let rows = (0..chunk.num_rows()).flat_map(|row| std::iter::repeat_n(row as u32, chunk.weight(row).unsigned_abs() as usize));
+        let rows = (0..chunk.num_rows()).flat_map(|row| {
+            std::iter::repeat_n(row as u32, chunk.weight(row).unsigned_abs() as usize)
+        });
         let rows = take_record_batch(chunk.batch(), &UInt32Array::from_iter_values(rows))?;
         let kind = if chunk.weight(0) < 0 { change::DELETE } else { change::PUT };
         Ok(ChangeBatch::new(id, swap, false, vec![kind; rows.num_rows()], rows, shown.clone()))
     };
-    Ok(TableDifference::new(sides, schema).retractions_first().map(batch).chain(stream::iter([Ok(end)])).boxed())
+    Ok(TableDifference::new(sides, schema)
+        .retractions_first()
+        .map(batch)
+        .chain(stream::iter([Ok(end)]))
+        .boxed())
 }

@@ -72,7 +72,12 @@ impl FeedRegistry {
     }
 
     /// Follows a table or materialized view.
-    pub async fn follow(&self, relation: ObjectId, from: FeedStart, meta: Arc<dyn FeedMetaClient>) -> Result<FeedSubscriber> {
+    pub async fn follow(
+        &self,
+        relation: ObjectId,
+        from: FeedStart,
+        meta: Arc<dyn FeedMetaClient>,
+    ) -> Result<FeedSubscriber> {
         if let Some(error) = self.is_closed.lock().clone() {
             return Err(error);
         }
@@ -82,7 +87,12 @@ impl FeedRegistry {
             match tails.get(&relation).and_then(Weak::upgrade).filter(|tail| !tail.has_ended()) {
                 Some(tail) => tail,
                 None => {
-                    let tail = Arc::new(FeedTail::new(relation, self.store.clone(), self.view.clone(), meta));
+                    let tail = Arc::new(FeedTail::new(
+                        relation,
+                        self.store.clone(),
+                        self.view.clone(),
+                        meta,
+                    ));
                     tails.insert(relation, Arc::downgrade(&tail));
                     tail
                 }
@@ -108,17 +118,25 @@ impl FeedRegistry {
             FeedStart::Oldest(start) => start.max(first),
             FeedStart::Moment { after, start } if first <= start => after.max(first),
             FeedStart::After(epoch) if epoch > reader.epoch() => {
-                let message = format!("epoch {epoch} of \"{}\" is not committed: the newest is {}", reader.relation().name, reader.epoch());
+                let message = format!(
+                    "epoch {epoch} of \"{}\" is not committed: the newest is {}",
+                    reader.relation().name,
+                    reader.epoch()
+                );
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
             }
-            FeedStart::After(epoch) | FeedStart::Stored(FeedPosition { epoch, .. }) | FeedStart::Moment { after: epoch, .. } => {
+            FeedStart::After(epoch)
+            | FeedStart::Stored(FeedPosition { epoch, .. })
+            | FeedStart::Moment { after: epoch, .. } => {
                 lineage.check_history(epoch)?;
                 epoch
             }
         };
         let (schema, shown) = changes::visible(&reader)?;
         let snapshot = match from {
-            FeedStart::Snapshot => Some(reader.scan(vec![(Bound::Unbounded, Bound::Unbounded)], shown, None)?),
+            FeedStart::Snapshot => {
+                Some(reader.scan(vec![(Bound::Unbounded, Bound::Unbounded)], shown, None)?)
+            }
             _ => None,
         };
         let delivered = if let FeedStart::Stored(stored) = from { stored.rows } else { 0 };
@@ -139,7 +157,11 @@ impl FeedRegistry {
     /// Ends all feeds and rejects new ones.
     pub fn close(&self, error: &Error) {
         *self.is_closed.lock() = Some(error.clone());
-        self.tails.lock().values().filter_map(Weak::upgrade).for_each(|tail| tail.end(error.clone()));
+        self.tails
+            .lock()
+            .values()
+            .filter_map(Weak::upgrade)
+            .for_each(|tail| tail.end(error.clone()));
     }
 }
 
@@ -193,7 +215,10 @@ impl FeedSubscriber {
 
     /// The newest commit. If the relation is gone, it is unreachable, so that the caller reads the buffered changes and then the error.
     pub fn newest(&self) -> Result<Epoch> {
-        self.tail.reader().map(|reader| reader.epoch()).or_else(|error| if tail::is_gone(&error) { Ok(Epoch::MAX) } else { Err(error) })
+        self.tail
+            .reader()
+            .map(|reader| reader.epoch())
+            .or_else(|error| if tail::is_gone(&error) { Ok(Epoch::MAX) } else { Err(error) })
     }
 
     /// Whether all commits up to an epoch were delivered.
@@ -205,7 +230,8 @@ impl FeedSubscriber {
     pub async fn next(&mut self) -> Result<FeedEvent> {
         if let Some(rows) = &mut self.snapshot {
             return match rows.next().await {
-                Some(Ok(rows)) => changes::in_schema(&self.schema, rows.columns(), rows.num_rows()).map(FeedEvent::Rows),
+                Some(Ok(rows)) => changes::in_schema(&self.schema, rows.columns(), rows.num_rows())
+                    .map(FeedEvent::Rows),
                 Some(Err(error)) => {
                     // A scan cannot be resumed.
                     self.snapshot = Some(futures::stream::repeat(Err(error.clone())).boxed());
@@ -279,10 +305,13 @@ impl FeedSubscriber {
 }
 
 fn changes_expired(reader: &RelationReader, after: Epoch) -> Error {
-    let message = format!("changes of \"{}\" after epoch {after} are no longer kept", reader.relation().name);
+    let message =
+        format!("changes of \"{}\" after epoch {after} are no longer kept", reader.relation().name);
     let first = reader.snapshot().first_epoch(reader.desc().id);
     let error = Error::new(ErrorKind::User, SqlState("72000"), message);
     first
-        .map_or(error.clone(), |first| error.with_detail(format!("They are kept after epoch {first}.")))
+        .map_or(error.clone(), |first| {
+            error.with_detail(format!("They are kept after epoch {first}."))
+        })
         .with_hint("Start from a snapshot. Use CREATE SUBSCRIPTION to retain changes longer.")
 }

@@ -64,24 +64,44 @@ pub(super) enum TailLookup {
 }
 
 impl FeedTail {
-    pub(super) fn new(relation: ObjectId, store: Store, view: Arc<dyn ClusterView>, meta: Arc<dyn FeedMetaClient>) -> Self {
+    pub(super) fn new(
+        relation: ObjectId,
+        store: Store,
+        view: Arc<dyn ClusterView>,
+        meta: Arc<dyn FeedMetaClient>,
+    ) -> Self {
         let (recent, updates) = (Mutex::default(), watch::channel(0).0);
-        FeedTail { relation: Mutex::new(relation), store, view, meta, recent, updates, begun: OnceCell::new() }
+        FeedTail {
+            relation: Mutex::new(relation),
+            store,
+            view,
+            meta,
+            recent,
+            updates,
+            begun: OnceCell::new(),
+        }
     }
 
     /// Waits until history is retained and the reader task runs.
     pub(super) async fn begin(self: &Arc<Self>) -> Result<()> {
         let begin = async {
             self.meta.keep(self.relation()).await?;
-            let reader = clock::timeout(FIRST_COMMIT_TIMEOUT, self.with_history()).await.unwrap_or_else(|| {
-                let message = "could not start change feed: timed out waiting for the relation to commit";
-                Err(Error::unavailable(message).with_hint("Check its status in eddy_catalog.jobs."))
-            })?;
+            let reader = clock::timeout(FIRST_COMMIT_TIMEOUT, self.with_history())
+                .await
+                .unwrap_or_else(|| {
+                    let message =
+                        "could not start change feed: timed out waiting for the relation to commit";
+                    Err(Error::unavailable(message)
+                        .with_hint("Check its status in eddy_catalog.jobs."))
+                })?;
             {
                 let mut recent = self.recent.lock();
                 (recent.from, recent.upto) = (reader.epoch(), reader.epoch());
             }
-            spawn::task("change feed", run(Arc::downgrade(self), self.store.clone(), !self.is_staged()));
+            spawn::task(
+                "change feed",
+                run(Arc::downgrade(self), self.store.clone(), !self.is_staged()),
+            );
             Ok(())
         };
         self.begun.get_or_try_init(|| begin).await.map(|_| ())
@@ -122,7 +142,8 @@ impl FeedTail {
 
     pub(super) fn lineage(&self) -> Result<FeedLineage> {
         let relation = self.relation();
-        let point = ReadPoint::pin(self.view.as_ref(), &self.store, &[relation], ReadFreshness::Committed)?;
+        let point =
+            ReadPoint::pin(self.view.as_ref(), &self.store, &[relation], ReadFreshness::Committed)?;
         FeedLineage::of(&point, relation)?.ok_or_else(relation_gone)
     }
 
@@ -215,14 +236,18 @@ impl FeedTail {
 async fn run(tail: Weak<FeedTail>, store: Store, mut was_published: bool) {
     let mut kept = clock::now();
     loop {
-        let table = tail.upgrade().and_then(|tail| tail.view.catalog().relations.get(&tail.relation())?.table);
+        let table = tail
+            .upgrade()
+            .and_then(|tail| tail.view.catalog().relations.get(&tail.relation())?.table);
         let mut versions = table.map_or_else(|| store.versions(), |table| store.commits(table));
         {
             let Some(tail) = tail.upgrade() else { return };
             if kept.elapsed() >= RETENTION_RENEWAL {
                 match tail.meta.keep(tail.relation()).await {
                     Ok(()) => kept = clock::now(),
-                    Err(error) => tracing::warn!(relation = %tail.relation(), %error, "could not extend change feed retention"),
+                    Err(error) => {
+                        tracing::warn!(relation = %tail.relation(), %error, "could not extend change feed retention")
+                    }
                 }
             }
             let is_staged = tail.is_staged();
@@ -230,7 +255,10 @@ async fn run(tail: Weak<FeedTail>, store: Store, mut was_published: bool) {
             match tail.read_new_commits().await {
                 Ok(()) if is_staged && was_published => return tail.end(relation_gone()),
                 Ok(()) => {}
-                Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Conflict) && !is_gone(&error) => {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Conflict)
+                        && !is_gone(&error) =>
+                {
                     drop(tail);
                     clock::sleep(POLL_INTERVAL).await;
                     continue;
@@ -238,7 +266,10 @@ async fn run(tail: Weak<FeedTail>, store: Store, mut was_published: bool) {
                 Err(error) => return tail.end(error),
             }
         }
-        if clock::timeout(CATALOG_CHECK, versions.changed()).await.is_some_and(|changed| changed.is_err()) {
+        if clock::timeout(CATALOG_CHECK, versions.changed())
+            .await
+            .is_some_and(|changed| changed.is_err())
+        {
             return;
         }
     }

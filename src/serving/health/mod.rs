@@ -40,7 +40,9 @@ impl ObjectHealth {
     /// Why it is not healthy.
     pub fn problem(&self) -> Option<&HealthFinding> {
         self.worst.as_ref().filter(|worst| {
-            worst.reason.status > HealthStatus::Lagging || self.lag_ms > self.target_ms || worst.reason == reason::COMPACTION
+            worst.reason.status > HealthStatus::Lagging
+                || self.lag_ms > self.target_ms
+                || worst.reason == reason::COMPACTION
         })
     }
 
@@ -50,7 +52,9 @@ impl ObjectHealth {
 
     /// Among equals the first finding stays, which is the one upstream. A pause hides no outage.
     fn include(&mut self, finding: Option<&HealthFinding>, lag_ms: u64, is_lower_bound: bool) {
-        let rank = |finding: &HealthFinding| (finding.reason.status, finding.reason != reason::PAUSED, finding.lag_ms);
+        let rank = |finding: &HealthFinding| {
+            (finding.reason.status, finding.reason != reason::PAUSED, finding.lag_ms)
+        };
         if finding.map(rank) > self.worst.as_ref().map(rank) {
             self.worst = finding.cloned();
         }
@@ -62,9 +66,15 @@ impl ObjectHealth {
 impl HealthFinding {
     /// A sentence that names the object at fault. It includes the error if the user may see that.
     pub fn cause(&self, catalog: &Catalog, user: &str) -> String {
-        let object =
-            catalog.relations.get(&self.object).map_or("an input".to_owned(), |own| format!("{} \"{}\"", own.kind.name(), own.name));
-        match self.error.as_ref().filter(|(_, quoted)| quoted.iter().all(|id| catalog.may_see_failure(user, *id))) {
+        let object = catalog
+            .relations
+            .get(&self.object)
+            .map_or("an input".to_owned(), |own| format!("{} \"{}\"", own.kind.name(), own.name));
+        match self
+            .error
+            .as_ref()
+            .filter(|(_, quoted)| quoted.iter().all(|id| catalog.may_see_failure(user, *id)))
+        {
             Some((error, _)) => format!("{object} {}: {error}", self.reason.problem),
             None => format!("{object} {}", self.reason.problem),
         }
@@ -83,18 +93,30 @@ pub fn label(relation: &eddyline_protocol::Relation) -> String {
 pub type HealthReport = BTreeMap<ObjectId, ObjectHealth>;
 
 /// Evaluates the statistics that the node has now.
-pub fn evaluate(catalog: &Catalog, frontiers: &Frontiers, system: &dyn SystemState) -> HealthReport {
+pub fn evaluate(
+    catalog: &Catalog,
+    frontiers: &Frontiers,
+    system: &dyn SystemState,
+) -> HealthReport {
     let now = eddyline_env::clock::unix_millis();
     let own = OwnFindings::collect(catalog, frontiers, system, now);
-    let lag_on_arrival = |id, age: u64, current| system.monitor()?.input_lag_at(id, now.saturating_sub(age), (now, current));
+    let lag_on_arrival = |id, age: u64, current| {
+        system.monitor()?.input_lag_at(id, now.saturating_sub(age), (now, current))
+    };
     let mut report = propagate(&inputs(catalog), &own.by_relation, lag_on_arrival);
     report.retain(|id, _| {
-        catalog.relations.get(id).is_none_or(|relation| relation.schema_name != eddyline_protocol::catalog::REQUESTS_SCHEMA)
+        catalog.relations.get(id).is_none_or(|relation| {
+            relation.schema_name != eddyline_protocol::catalog::REQUESTS_SCHEMA
+        })
     });
     let mut uncompacted = findings::uncompacted(catalog, &system.version());
     for (id, health) in &mut report {
-        let target = catalog.relations.get(id).and_then(|relation| system.freshness_target(relation));
-        health.target_ms = target.map_or(DEFAULT_TARGET_MS + own.linger_ms.get(id).unwrap_or(&0), |target| target.as_millis() as u64);
+        let target =
+            catalog.relations.get(id).and_then(|relation| system.freshness_target(relation));
+        health.target_ms = target
+            .map_or(DEFAULT_TARGET_MS + own.linger_ms.get(id).unwrap_or(&0), |target| {
+                target.as_millis() as u64
+            });
         if health.problem().is_none_or(|problem| problem.reason == reason::PROCESSING) {
             health.worst = uncompacted.remove(id).or(health.worst.take());
         }
@@ -104,14 +126,29 @@ pub fn evaluate(catalog: &Catalog, frontiers: &Frontiers, system: &dyn SystemSta
 
 /// Where each relation's rows come from. A source without a job is no input: each job has its own reader.
 fn inputs(catalog: &Catalog) -> BTreeMap<ObjectId, Vec<ObjectId>> {
-    let passes_rows = |id: &ObjectId| catalog.relations.get(id).is_some_and(|input| input.has_job() || input.kind == RelationKind::View);
+    let passes_rows = |id: &ObjectId| {
+        catalog
+            .relations
+            .get(id)
+            .is_some_and(|input| input.has_job() || input.kind == RelationKind::View)
+    };
     let mut inputs: BTreeMap<ObjectId, Vec<ObjectId>> = BTreeMap::new();
-    for relation in catalog.relations.values().filter(|relation| passes_rows(&relation.id) || relation.kind == RelationKind::Source) {
+    for relation in catalog
+        .relations
+        .values()
+        .filter(|relation| passes_rows(&relation.id) || relation.kind == RelationKind::Source)
+    {
         let target = relation.target_table();
         let own = inputs.entry(relation.id).or_default();
         match relation.kind {
             RelationKind::Table => own.extend(relation.cdc_source()),
-            _ => own.extend(relation.depends_on.iter().copied().filter(|id| passes_rows(id) && Some(*id) != target)),
+            _ => own.extend(
+                relation
+                    .depends_on
+                    .iter()
+                    .copied()
+                    .filter(|id| passes_rows(id) && Some(*id) != target),
+            ),
         }
         target.into_iter().for_each(|table| inputs.entry(table).or_default().push(relation.id));
     }
@@ -137,17 +174,24 @@ fn propagate(
             continue;
         }
         let mut health = ObjectHealth::default();
-        upstream
-            .filter_map(|input| report.get(input))
-            .for_each(|input| health.include(input.worst.as_ref(), input.lag_ms, input.is_lower_bound));
+        upstream.filter_map(|input| report.get(input)).for_each(|input| {
+            health.include(input.worst.as_ref(), input.lag_ms, input.is_lower_bound)
+        });
         // Rows join these queues after their other delays, which overlap.
-        let is_queue =
-            |finding: &&HealthFinding| [reason::SINK_BACKLOG, reason::MODEL_SLOW, reason::FUNCTION_BACKLOG].contains(&finding.reason);
-        let (queues, others): (Vec<_>, Vec<_>) = own.get(&id).into_iter().flatten().partition(is_queue);
-        others.into_iter().for_each(|finding| health.include(Some(finding), finding.lag_ms, finding.is_lower_bound));
-        health.input_lag_ms = if health.status() > HealthStatus::Lagging { 0 } else { health.lag_ms };
+        let is_queue = |finding: &&HealthFinding| {
+            [reason::SINK_BACKLOG, reason::MODEL_SLOW, reason::FUNCTION_BACKLOG]
+                .contains(&finding.reason)
+        };
+        let (queues, others): (Vec<_>, Vec<_>) =
+            own.get(&id).into_iter().flatten().partition(is_queue);
+        others.into_iter().for_each(|finding| {
+            health.include(Some(finding), finding.lag_ms, finding.is_lower_bound)
+        });
+        health.input_lag_ms =
+            if health.status() > HealthStatus::Lagging { 0 } else { health.lag_ms };
         for finding in queues {
-            let before = lag_on_arrival(id, finding.lag_ms, health.input_lag_ms).unwrap_or(health.input_lag_ms);
+            let before = lag_on_arrival(id, finding.lag_ms, health.input_lag_ms)
+                .unwrap_or(health.input_lag_ms);
             health.queue_ms = health.queue_ms.max(finding.lag_ms);
             health.include(Some(finding), before + finding.lag_ms, false);
         }
@@ -162,20 +206,33 @@ mod tests {
 
     #[test]
     fn the_worst_finding_flows_downstream_and_queues_add_up() {
-        let finding = |reason, id, lag| (ObjectId(id), vec![HealthFinding::new(reason, ObjectId(id), 0, lag)]);
+        let finding = |reason, id, lag| {
+            (ObjectId(id), vec![HealthFinding::new(reason, ObjectId(id), 0, lag)])
+        };
         let own = [
             finding(reason::SOURCE_BACKLOG, 9, 700),
             finding(reason::PROCESSING, 2, 50),
             finding(reason::SINK_BACKLOG, 3, 200),
             finding(reason::SOURCE_DOWN, 4, 10),
         ];
-        let inputs = [(9, vec![]), (2, vec![9]), (3, vec![2]), (4, vec![]), (5, vec![2, 4]), (6, vec![])];
+        let inputs =
+            [(9, vec![]), (2, vec![9]), (3, vec![2]), (4, vec![]), (5, vec![2, 4]), (6, vec![])];
         let report = propagate(
-            &inputs.map(|(id, inputs)| (ObjectId(id), inputs.into_iter().map(ObjectId).collect())).into(),
+            &inputs
+                .map(|(id, inputs)| (ObjectId(id), inputs.into_iter().map(ObjectId).collect()))
+                .into(),
             &own.into(),
             |_, _, _| None,
         );
-        let of = |id| (report[&ObjectId(id)].lag_ms, report[&ObjectId(id)].problem().map(|problem| problem.object.0));
-        assert_eq!([2, 3, 5, 6].map(of), [(700, Some(9)), (900, Some(9)), (700, Some(4)), (0, None)]);
+        let of = |id| {
+            (
+                report[&ObjectId(id)].lag_ms,
+                report[&ObjectId(id)].problem().map(|problem| problem.object.0),
+            )
+        };
+        assert_eq!(
+            [2, 3, 5, 6].map(of),
+            [(700, Some(9)), (900, Some(9)), (700, Some(4)), (0, None)]
+        );
     }
 }

@@ -40,7 +40,11 @@ impl RelationHistory {
     fn add(&mut self, minute: u32, seconds: f64, health: &ObjectHealth, usage: &JobUsage) {
         if self.minutes.back().is_none_or(|(last, _)| last.end <= minute) {
             match (self.minutes.pop_back(), self.minutes.back_mut()) {
-                (Some((range, done)), Some((run, same))) if run.end == range.start && *same == done => run.end = range.end,
+                (Some((range, done)), Some((run, same)))
+                    if run.end == range.start && *same == done =>
+                {
+                    run.end = range.end
+                }
                 (done, _) => self.minutes.extend(done),
             }
             let oldest = minute.saturating_sub(KEPT_MINUTES);
@@ -50,7 +54,8 @@ impl RelationHistory {
             self.seconds = 0.0;
         }
         self.seconds += seconds;
-        let mean = |known: f32, rate: f64| known + (rate as f32 - known) * (seconds / self.seconds) as f32;
+        let mean =
+            |known: f32, rate: f64| known + (rate as f32 - known) * (seconds / self.seconds) as f32;
         let Some((_, current)) = self.minutes.back_mut() else { return };
         *current = MinuteSummary {
             status: current.status.max(health.status()),
@@ -68,7 +73,9 @@ impl RelationHistory {
             self.input_lags = self.input_lags.iter().copied().step_by(2).collect();
         }
         self.input_lags.push_back((now, health.input_lag_ms));
-        let needed = self.input_lags.partition_point(|(time, _)| *time <= now.saturating_sub(health.queue_ms));
+        let needed = self
+            .input_lags
+            .partition_point(|(time, _)| *time <= now.saturating_sub(health.queue_ms));
         self.input_lags.drain(..needed.saturating_sub(1));
     }
 }
@@ -91,14 +98,22 @@ impl HealthMonitor {
     /// Takes a sample.
     pub fn record(&self, catalog: &Catalog, system: &dyn SystemState, report: HealthReport) {
         let mut counters = self.counters.lock();
-        let seconds = counters.0.replace(eddyline_env::clock::now()).map(|last| last.elapsed().as_secs_f64().max(1e-3));
+        let seconds = counters
+            .0
+            .replace(eddyline_env::clock::now())
+            .map(|last| last.elapsed().as_secs_f64().max(1e-3));
         // The first sample has no rates.
         let usage = counters.1.advance(catalog, system, seconds.unwrap_or(f64::INFINITY));
         let (now, mut state) = (eddyline_env::clock::unix_millis(), self.state.lock());
         state.histories.retain(|id, _| report.contains_key(id));
         for (id, health) in &report {
             let history = state.histories.entry(*id).or_default();
-            history.add((now / 60_000) as u32, seconds.unwrap_or(1e-3), health, usage.get(id).unwrap_or(&JobUsage::default()));
+            history.add(
+                (now / 60_000) as u32,
+                seconds.unwrap_or(1e-3),
+                health,
+                usage.get(id).unwrap_or(&JobUsage::default()),
+            );
             history.add_input_lag(now, health);
         }
         (state.report, state.usage) = (Arc::new(report), usage);
@@ -121,7 +136,12 @@ impl HealthMonitor {
     }
 
     /// The lag that rows had when they reached a relation at `time`, interpolated between the samples and the `current` time and lag.
-    pub(super) fn input_lag_at(&self, relation: ObjectId, time: u64, current: (u64, u64)) -> Option<u64> {
+    pub(super) fn input_lag_at(
+        &self,
+        relation: ObjectId,
+        time: u64,
+        current: (u64, u64),
+    ) -> Option<u64> {
         let state = self.state.lock();
         let samples = &state.histories.get(&relation)?.input_lags;
         let next = samples.partition_point(|(sampled, _)| *sampled <= time);
@@ -142,9 +162,16 @@ mod tests {
     #[test]
     fn a_day_is_kept_and_idle_minutes_are_one_run() {
         let mut history = RelationHistory::default();
-        (0..3000).for_each(|minute| history.add(minute, 60.0, &ObjectHealth::default(), &JobUsage::default()));
+        (0..3000).for_each(|minute| {
+            history.add(minute, 60.0, &ObjectHealth::default(), &JobUsage::default())
+        });
         for (seconds, rows_in, lag_ms) in [(10.0, 400.0, 7), (30.0, 0.0, 2)] {
-            history.add(3000, seconds, &ObjectHealth { lag_ms, ..Default::default() }, &JobUsage { rows_in, ..Default::default() });
+            history.add(
+                3000,
+                seconds,
+                &ObjectHealth { lag_ms, ..Default::default() },
+                &JobUsage { rows_in, ..Default::default() },
+            );
         }
         let busy = MinuteSummary { rows_in: 100.0, lag_ms: 7, ..Default::default() };
         assert_eq!(history.minutes, [(1560..3000, MinuteSummary::default()), (3000..3001, busy)]);
@@ -154,9 +181,19 @@ mod tests {
     fn a_queued_row_keeps_the_lag_that_it_arrived_with() {
         let monitor = HealthMonitor::default();
         for now in (0..=10_000).step_by(2000) {
-            let health = ObjectHealth { input_lag_ms: now / 2, queue_ms: now / 2, ..Default::default() };
-            monitor.state.lock().histories.entry(ObjectId(1)).or_default().add_input_lag(now, &health);
+            let health =
+                ObjectHealth { input_lag_ms: now / 2, queue_ms: now / 2, ..Default::default() };
+            monitor
+                .state
+                .lock()
+                .histories
+                .entry(ObjectId(1))
+                .or_default()
+                .add_input_lag(now, &health);
         }
-        assert_eq!([5500, 10_500].map(|time| monitor.input_lag_at(ObjectId(1), time, (11_000, 5500))), [Some(2750), Some(5250)]);
+        assert_eq!(
+            [5500, 10_500].map(|time| monitor.input_lag_at(ObjectId(1), time, (11_000, 5500))),
+            [Some(2750), Some(5250)]
+        );
     }
 }

@@ -8,21 +8,26 @@ use datafusion::physical_expr::{EquivalenceProperties, LexOrdering, PhysicalExpr
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
-    ChildStats, ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, Partitioning, PlanProperties,
-    ReplaceChildrenOptions, SendableRecordBatchStream, StatisticsArgs,
+    ChildStats, ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan,
+    ExecutionPlanProperties, Partitioning, PlanProperties, ReplaceChildrenOptions,
+    SendableRecordBatchStream, StatisticsArgs,
 };
 use futures::StreamExt;
 use std::fmt::Formatter;
 use std::sync::Arc;
 
 /// Runs one partition of a node, given its input.
-pub(super) type ExecutePartition = Arc<dyn Fn(&Plan, usize, Arc<TaskContext>) -> Result<SendableRecordBatchStream> + Send + Sync>;
+pub(super) type ExecutePartition =
+    Arc<dyn Fn(&Plan, usize, Arc<TaskContext>) -> Result<SendableRecordBatchStream> + Send + Sync>;
 
 /// Computes the output of one input batch, part by part. `None`: no part is left.
-pub(super) type OutputBatches = Box<dyn FnMut() -> eddyline_types::Result<Option<arrow::array::RecordBatch>> + Send>;
+pub(super) type OutputBatches =
+    Box<dyn FnMut() -> eddyline_types::Result<Option<arrow::array::RecordBatch>> + Send>;
 
 /// Makes the function that one partition applies to each of its input batches.
-pub(super) type FlatMap = Arc<dyn Fn() -> Box<dyn FnMut(arrow::array::RecordBatch) -> OutputBatches + Send> + Send + Sync>;
+pub(super) type FlatMap = Arc<
+    dyn Fn() -> Box<dyn FnMut(arrow::array::RecordBatch) -> OutputBatches + Send> + Send + Sync,
+>;
 
 #[derive(Clone)]
 enum AdapterMode {
@@ -48,16 +53,25 @@ impl AdapterExec {
     }
 
     fn derived(input: Plan, role: AdapterMode) -> Plan {
-        let only =
-            |claims, partitioning| Arc::new(PlanProperties::new(claims, partitioning, input.pipeline_behavior(), input.boundedness()));
+        let only = |claims, partitioning| {
+            Arc::new(PlanProperties::new(
+                claims,
+                partitioning,
+                input.pipeline_behavior(),
+                input.boundedness(),
+            ))
+        };
         let properties = match &role {
             AdapterMode::Claims(order) => {
-                let claims = EquivalenceProperties::new_with_orderings(input.schema(), order.clone());
+                let claims =
+                    EquivalenceProperties::new_with_orderings(input.schema(), order.clone());
                 only(claims, input.output_partitioning().clone())
             }
             AdapterMode::Wraps(_) => input.properties().clone(),
             AdapterMode::Replaces(original, _) => {
-                let partitioning = Partitioning::UnknownPartitioning(input.output_partitioning().partition_count());
+                let partitioning = Partitioning::UnknownPartitioning(
+                    input.output_partitioning().partition_count(),
+                );
                 only(EquivalenceProperties::new(original.schema()), partitioning)
             }
         };
@@ -85,7 +99,12 @@ impl AdapterExec {
         Self::with_properties(input, AdapterMode::Replaces(original, flat_map), properties)
     }
 
-    fn flat_mapped(&self, input: SendableRecordBatchStream, flat_map: &FlatMap, partition: usize) -> SendableRecordBatchStream {
+    fn flat_mapped(
+        &self,
+        input: SendableRecordBatchStream,
+        flat_map: &FlatMap,
+        partition: usize,
+    ) -> SendableRecordBatchStream {
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let mut parts_of = flat_map();
         let batches = input.flat_map(move |batch| {
@@ -102,7 +121,10 @@ impl AdapterExec {
             futures::stream::iter(std::iter::from_fn(next)).boxed()
         });
         // One batch can have any number of parts, and the statement must be able to end between them.
-        datafusion::physical_plan::coop::make_cooperative(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+        datafusion::physical_plan::coop::make_cooperative(Box::pin(RecordBatchStreamAdapter::new(
+            self.schema(),
+            batches,
+        )))
     }
 }
 
@@ -120,14 +142,24 @@ pub(super) fn shown(plan: &Plan) -> &Plan {
 
 /// Whether a node only passes the rows of its input on.
 pub(crate) fn is_transparent(plan: &dyn ExecutionPlan) -> bool {
-    plan.downcast_ref::<AdapterExec>().is_some_and(|adapter| !matches!(adapter.role, AdapterMode::Replaces(..)))
+    plan.downcast_ref::<AdapterExec>()
+        .is_some_and(|adapter| !matches!(adapter.role, AdapterMode::Replaces(..)))
 }
 
 /// Whether a node replaces a set-returning function whose arguments have side effects.
 pub(super) fn has_side_effects(plan: &dyn ExecutionPlan) -> bool {
-    let Some(AdapterExec { role: AdapterMode::Replaces(original, _), .. }) = plan.downcast_ref() else { return false };
-    let arguments = original.children()[0].downcast_ref::<datafusion::physical_plan::projection::ProjectionExec>();
-    arguments.is_some_and(|arguments| arguments.expr().iter().any(|output| eddyline_expr::memory::has_side_effects(output.expr.as_ref())))
+    let Some(AdapterExec { role: AdapterMode::Replaces(original, _), .. }) = plan.downcast_ref()
+    else {
+        return false;
+    };
+    let arguments = original.children()[0]
+        .downcast_ref::<datafusion::physical_plan::projection::ProjectionExec>();
+    arguments.is_some_and(|arguments| {
+        arguments
+            .expr()
+            .iter()
+            .any(|output| eddyline_expr::memory::has_side_effects(output.expr.as_ref()))
+    })
 }
 
 impl std::fmt::Debug for AdapterExec {
@@ -162,27 +194,45 @@ impl ExecutionPlan for AdapterExec {
         vec![false]
     }
 
-    fn apply_expressions(&self, _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
         Ok(TreeNodeRecursion::Continue)
     }
 
-    fn replace_children(self: Arc<Self>, mut children: Vec<Plan>, options: ReplaceChildrenOptions) -> Result<Plan> {
+    fn replace_children(
+        self: Arc<Self>,
+        mut children: Vec<Plan>,
+        options: ReplaceChildrenOptions,
+    ) -> Result<Plan> {
         let input = children.swap_remove(0);
         Ok(match options.children_properties {
-            ChildrenPropertiesMode::Keep => Self::with_properties(input, self.role.clone(), self.properties.clone()),
+            ChildrenPropertiesMode::Keep => {
+                Self::with_properties(input, self.role.clone(), self.properties.clone())
+            }
             ChildrenPropertiesMode::Recompute => Self::derived(input, self.role.clone()),
         })
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
-        self.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
+        self.replace_children(
+            children,
+            ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute),
+        )
     }
 
-    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+    fn execute(
+        &self,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
         match &self.role {
             AdapterMode::Claims(_) => self.input.execute(partition, context),
             AdapterMode::Wraps(execute) => execute(&self.input, partition, context),
-            AdapterMode::Replaces(_, flat_map) => Ok(self.flat_mapped(self.input.execute(partition, context)?, flat_map, partition)),
+            AdapterMode::Replaces(_, flat_map) => {
+                Ok(self.flat_mapped(self.input.execute(partition, context)?, flat_map, partition))
+            }
         }
     }
 
@@ -195,8 +245,16 @@ impl ExecutionPlan for AdapterExec {
     }
 
     /// Only the number of rows is passed on: a filter takes a column with equal bounds for a constant.
-    fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
+    fn statistics_from_inputs(
+        &self,
+        inputs: &[Arc<Statistics>],
+        _: &StatisticsArgs,
+    ) -> Result<Arc<Statistics>> {
         let unknown = Statistics::new_unknown(&self.schema());
-        Ok(Arc::new(if is_transparent(self) { unknown.with_num_rows(inputs[0].num_rows) } else { unknown }))
+        Ok(Arc::new(if is_transparent(self) {
+            unknown.with_num_rows(inputs[0].num_rows)
+        } else {
+            unknown
+        }))
     }
 }

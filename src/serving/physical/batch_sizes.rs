@@ -21,7 +21,9 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
 use datafusion::physical_plan::windows::WindowAggExec;
-use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream, replace_children_if_necessary};
+use datafusion::physical_plan::{
+    ExecutionPlan, SendableRecordBatchStream, replace_children_if_necessary,
+};
 use eddyline_expr::memory;
 use eddyline_expr::walk::WalkTree;
 use eddyline_types::{Error, SqlState};
@@ -87,7 +89,8 @@ impl BatchSizes {
         let mut below: Vec<usize> = Vec::new();
         let watched = plan.map_up(|node| {
             position += 1;
-            let inherited = below.drain(below.len() - node.children().len()..).min().unwrap_or(DEFAULT_ROWS);
+            let inherited =
+                below.drain(below.len() - node.children().len()..).min().unwrap_or(DEFAULT_ROWS);
             let (constant_bytes, has_side_effects) = inspect(node.as_ref())?;
             let mut learnt = self.0.lock();
             learnt.is_final |= has_side_effects;
@@ -95,10 +98,14 @@ impl BatchSizes {
                 below.push(inherited);
                 return Ok(Transformed::no(node));
             };
-            let rows = inherited.min(learnt.rows.get(&position).copied().unwrap_or(DEFAULT_ROWS)).min(rows_that_fit(constant_bytes));
+            let rows = inherited
+                .min(learnt.rows.get(&position).copied().unwrap_or(DEFAULT_ROWS))
+                .min(rows_that_fit(constant_bytes));
             let rows = if has_side_effects { rows.min(SIDE_EFFECT_ROWS) } else { rows };
             below.push(rows);
-            BatchSizeMonitor { sizes: self.clone(), attempt: learnt.attempt, position, rows, holds }.around(node).map(Transformed::yes)
+            BatchSizeMonitor { sizes: self.clone(), attempt: learnt.attempt, position, rows, holds }
+                .around(node)
+                .map(Transformed::yes)
         });
         Ok(watched?.data)
     }
@@ -157,7 +164,10 @@ fn with_batch_rows(context: Arc<TaskContext>, rows: usize) -> Arc<TaskContext> {
 }
 
 fn too_wide() -> DataFusionError {
-    let error = Error::user(SqlState::OUT_OF_MEMORY, "out of memory: the rows of a query are too wide to be held together");
+    let error = Error::user(
+        SqlState::OUT_OF_MEMORY,
+        "out of memory: the rows of a query are too wide to be held together",
+    );
     into_datafusion(error.with_hint("Select fewer or smaller columns, or raise --memory-limit."))
 }
 
@@ -172,10 +182,13 @@ impl BatchSizeMonitor {
         };
         let inputs = node.children().into_iter().map(watch).collect();
         let mut node = replace_children_if_necessary(node, inputs)?;
-        if let Some(filter) = node.downcast_ref::<FilterExec>().filter(|_| self.rows < DEFAULT_ROWS) {
+        if let Some(filter) = node.downcast_ref::<FilterExec>().filter(|_| self.rows < DEFAULT_ROWS)
+        {
             node = Arc::new(filter.with_batch_size(self.rows)?);
         }
-        let execute = move |node: &Plan, partition, context| Ok(self.output(node.execute(partition, with_batch_rows(context, self.rows))?));
+        let execute = move |node: &Plan, partition, context| {
+            Ok(self.output(node.execute(partition, with_batch_rows(context, self.rows))?))
+        };
         Ok(AdapterExec::wrapping(node, Arc::new(execute)))
     }
 
@@ -189,7 +202,11 @@ impl BatchSizeMonitor {
         let restarts = !learnt.is_final && rows <= self.rows / 2;
         if restarts {
             learnt.wants_restart = true;
-            learnt.rows.entry(self.position).and_modify(|known| *known = rows.min(*known)).or_insert(rows);
+            learnt
+                .rows
+                .entry(self.position)
+                .and_modify(|known| *known = rows.min(*known))
+                .or_insert(rows);
         }
         restarts
     }
@@ -199,7 +216,9 @@ impl BatchSizeMonitor {
         let watched = self.clone();
         let schema = batches.schema();
         let batches = batches.map_err(move |error| match error {
-            DataFusionError::External(ref ours) if ours.downcast_ref().is_some_and(memory::is_exceeded) => {
+            DataFusionError::External(ref ours)
+                if ours.downcast_ref().is_some_and(memory::is_exceeded) =>
+            {
                 if watched.shrink((watched.rows / 32).max(1)) { too_wide() } else { error }
             }
             other => other,
@@ -215,7 +234,9 @@ impl BatchSizeMonitor {
         let slices = batches.map_ok(move |batch| {
             let rows = batch.num_rows();
             let size = if size == DEFAULT_ROWS { rows.max(1) } else { size };
-            let slice = move |at: usize| Ok(if size >= rows { batch.clone() } else { batch.slice(at, size.min(rows - at)) });
+            let slice = move |at: usize| {
+                Ok(if size >= rows { batch.clone() } else { batch.slice(at, size.min(rows - at)) })
+            };
             futures::stream::iter((0..rows).step_by(size).map(slice))
         });
         let mut seen = InputTotals::default();
@@ -228,7 +249,8 @@ impl BatchSizeMonitor {
 
     fn check(&self, batch: &RecordBatch, seen: &mut InputTotals) -> Result<()> {
         let rows = batch.num_rows();
-        let bytes: usize = batch.columns().iter().map(|column| memory::value_bytes(column, 0..rows)).sum();
+        let bytes: usize =
+            batch.columns().iter().map(|column| memory::value_bytes(column, 0..rows)).sum();
         if seen.rows >= self.rows {
             (seen.rows, seen.bytes) = (0, 0);
         }
@@ -241,7 +263,9 @@ impl BatchSizeMonitor {
             InputBuffering::Copies => (row_bytes.saturating_mul(self.rows), seen.bytes),
             InputBuffering::Everything => (0, seen.total),
         };
-        if (expected > memory::allowance(DEFAULT_ROWS) && self.shrink(rows_that_fit(row_bytes))) || held > memory::row_allowance() {
+        if (expected > memory::allowance(DEFAULT_ROWS) && self.shrink(rows_that_fit(row_bytes)))
+            || held > memory::row_allowance()
+        {
             return Err(too_wide());
         }
         Ok(())

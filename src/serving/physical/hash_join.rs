@@ -15,13 +15,15 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryRese
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet, SpillMetrics};
+use datafusion::physical_plan::metrics::{
+    ExecutionPlanMetricsSet, MetricBuilder, MetricsSet, SpillMetrics,
+};
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, Partitioning, PlanProperties, SendableRecordBatchStream,
-    SpillManager, execute_stream,
+    DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, Partitioning,
+    PlanProperties, SendableRecordBatchStream, SpillManager, execute_stream,
 };
 use eddyline_expr::walk::WalkTree;
 use futures::future::{BoxFuture, Shared};
@@ -43,7 +45,9 @@ type JoinPartitions = Arc<Mutex<Vec<Option<BatchStream>>>>;
 pub(crate) struct HybridHashJoinExec {
     /// Has the inputs and describes the join. It is never run itself.
     pub join: Arc<HashJoinExec>,
-    started: std::sync::OnceLock<Shared<BoxFuture<'static, Result<JoinPartitions, Arc<DataFusionError>>>>>,
+    started: std::sync::OnceLock<
+        Shared<BoxFuture<'static, Result<JoinPartitions, Arc<DataFusionError>>>>,
+    >,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -53,10 +57,14 @@ pub(super) fn replace_all(plan: Plan) -> Result<Plan> {
     if plan.has(|node| node.is::<RecursiveQueryExec>()) {
         return Ok(plan);
     }
-    let is_plain = |join: &&HashJoinExec| !join.null_aware && join.on.iter().all(|(a, b)| !is_volatile(a) && !is_volatile(b));
+    let is_plain = |join: &&HashJoinExec| {
+        !join.null_aware && join.on.iter().all(|(a, b)| !is_volatile(a) && !is_volatile(b))
+    };
     let replaced = plan.map_up(|node| match node.downcast_ref::<HashJoinExec>().filter(is_plain) {
         Some(join) if node.has(|input| input.is::<super::RelationScanExec>()) => {
-            Ok(Transformed::yes(HybridHashJoinExec::plan(join.builder().with_partition_mode(PartitionMode::CollectLeft).build()?)))
+            Ok(Transformed::yes(HybridHashJoinExec::plan(
+                join.builder().with_partition_mode(PartitionMode::CollectLeft).build()?,
+            )))
         }
         _ => Ok(Transformed::no(node)),
     });
@@ -65,10 +73,21 @@ pub(super) fn replace_all(plan: Plan) -> Result<Plan> {
 
 impl HybridHashJoinExec {
     pub(crate) fn plan(join: HashJoinExec) -> Plan {
-        let partitioning = Partitioning::UnknownPartitioning(join.right.output_partitioning().partition_count());
+        let partitioning =
+            Partitioning::UnknownPartitioning(join.right.output_partitioning().partition_count());
         let PlanProperties { emission_type, boundedness, .. } = **join.properties();
-        let properties = Arc::new(PlanProperties::new(EquivalenceProperties::new(join.schema()), partitioning, emission_type, boundedness));
-        Arc::new(HybridHashJoinExec { join: Arc::new(join), started: Default::default(), properties, metrics: Default::default() })
+        let properties = Arc::new(PlanProperties::new(
+            EquivalenceProperties::new(join.schema()),
+            partitioning,
+            emission_type,
+            boundedness,
+        ));
+        Arc::new(HybridHashJoinExec {
+            join: Arc::new(join),
+            started: Default::default(),
+            properties,
+            metrics: Default::default(),
+        })
     }
 }
 
@@ -94,7 +113,10 @@ impl PartitionStream for StreamInput {
     }
 
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
-        Box::pin(RecordBatchStreamAdapter::new(self.0.clone(), futures::stream::iter(self.1.lock().take()).flatten()))
+        Box::pin(RecordBatchStreamAdapter::new(
+            self.0.clone(),
+            futures::stream::iter(self.1.lock().take()).flatten(),
+        ))
     }
 }
 
@@ -123,9 +145,13 @@ impl JoinPass {
                 let fits = self.reserve(&memory, &batch)?;
                 batches.push(batch);
                 if !fits {
-                    let builds = self.partition(0, futures::stream::iter(batches).map(Ok).chain(rest).boxed()).await?;
+                    let builds = self
+                        .partition(0, futures::stream::iter(batches).map(Ok).chain(rest).boxed())
+                        .await?;
                     drop(memory);
-                    let probes = self.partition(1, execute_stream(probe, self.context.clone())?.boxed()).await?;
+                    let probes = self
+                        .partition(1, execute_stream(probe, self.context.clone())?.boxed())
+                        .await?;
                     return self.join_partitions(builds, probes, partitions);
                 }
             }
@@ -139,7 +165,9 @@ impl JoinPass {
             });
             let inputs = vec![StreamInput::plan(build.schema(), rows.boxed())?, probe];
             let join = self.join.builder().with_new_children(inputs)?.reset_state().build()?;
-            (0..partitions).map(|partition| Ok(join.execute(partition, self.context.clone())?.boxed())).collect()
+            (0..partitions)
+                .map(|partition| Ok(join.execute(partition, self.context.clone())?.boxed()))
+                .collect()
         })
     }
 
@@ -156,13 +184,25 @@ impl JoinPass {
     }
 
     fn filter_probe_side(&self, build: &[RecordBatch], probe: &Plan) -> Result<()> {
-        let keeps_unmatched = matches!(self.join.join_type, JoinType::Right | JoinType::Full | JoinType::RightAnti | JoinType::RightMark);
-        if keeps_unmatched || self.join.null_equality == NullEquality::NullEqualsNull || self.depth > 0 {
+        let keeps_unmatched = matches!(
+            self.join.join_type,
+            JoinType::Right | JoinType::Full | JoinType::RightAnti | JoinType::RightMark
+        );
+        if keeps_unmatched
+            || self.join.null_equality == NullEquality::NullEqualsNull
+            || self.depth > 0
+        {
             return Ok(());
         }
         for (own, other) in &self.join.on {
-            if let Some(keys) = RuntimeFilter::new(build.iter().map(|batch| evaluated(own, batch)).collect::<Result<_>>()?)? {
-                runtime_filter::push_down(probe, other, &PushedFilter { keys: Arc::new(keys), is_optional: true });
+            if let Some(keys) = RuntimeFilter::new(
+                build.iter().map(|batch| evaluated(own, batch)).collect::<Result<_>>()?,
+            )? {
+                runtime_filter::push_down(
+                    probe,
+                    other,
+                    &PushedFilter { keys: Arc::new(keys), is_optional: true },
+                );
             }
         }
         Ok(())
@@ -171,22 +211,38 @@ impl JoinPass {
     /// Writes the build side (0) or the probe side (1) to files, and returns their scans and sizes.
     async fn partition(&self, side: usize, mut rows: BatchStream) -> Result<Vec<(Plan, usize)>> {
         let schema = self.join.children()[side].schema();
-        let spills = SpillManager::new(self.context.runtime_env(), self.spills.clone(), schema.clone());
-        let mut files =
-            (0..FAN_OUT).map(|_| spills.create_in_progress_file("joining").map(|file| (file, 0))).collect::<Result<Vec<_>>>()?;
+        let spills =
+            SpillManager::new(self.context.runtime_env(), self.spills.clone(), schema.clone());
+        let mut files = (0..FAN_OUT)
+            .map(|_| spills.create_in_progress_file("joining").map(|file| (file, 0)))
+            .collect::<Result<Vec<_>>>()?;
         while let Some(batch) = rows.try_next().await? {
-            let keys = self.join.on.iter().map(|(left, right)| evaluated([left, right][side], &batch)).collect::<Result<Vec<_>>>()?;
+            let keys = self
+                .join
+                .on
+                .iter()
+                .map(|(left, right)| evaluated([left, right][side], &batch))
+                .collect::<Result<Vec<_>>>()?;
             let mut hashes = vec![0; batch.num_rows()];
             create_hashes(&keys, &QualityRandomState::with_seed(self.depth), &mut hashes)?;
             let mut positions = vec![Vec::new(); FAN_OUT];
-            hashes.iter().zip(0u32..).for_each(|(hash, row)| positions[(hash >> 32) as usize % FAN_OUT].push(row));
-            for ((file, bytes), positions) in files.iter_mut().zip(positions).filter(|(_, positions)| !positions.is_empty()) {
-                *bytes += file.append_batch(&arrow::compute::take_record_batch(&batch, &UInt32Array::from(positions))?)?;
+            hashes
+                .iter()
+                .zip(0u32..)
+                .for_each(|(hash, row)| positions[(hash >> 32) as usize % FAN_OUT].push(row));
+            for ((file, bytes), positions) in
+                files.iter_mut().zip(positions).filter(|(_, positions)| !positions.is_empty())
+            {
+                *bytes += file.append_batch(&arrow::compute::take_record_batch(
+                    &batch,
+                    &UInt32Array::from(positions),
+                )?)?;
             }
         }
         let scans = files.into_iter().map(|(mut file, bytes)| {
             let spills = spills.clone();
-            let rows = futures::stream::iter(file.finish()?).map(move |file| spills.read_spill_as_stream_unbuffered(file, None));
+            let rows = futures::stream::iter(file.finish()?)
+                .map(move |file| spills.read_spill_as_stream_unbuffered(file, None));
             Ok((StreamInput::plan(schema.clone(), rows.try_flatten().boxed())?, bytes))
         });
         scans.collect()
@@ -198,7 +254,8 @@ impl JoinPass {
             return Ok(None);
         }
         // With a projection of its own, it needs none above it.
-        let projected = self.join.with_projection(Some((0..self.join.schema().fields().len()).collect()))?;
+        let projected =
+            self.join.with_projection(Some((0..self.join.schema().fields().len()).collect()))?;
         projected
             .swap_inputs(PartitionMode::CollectLeft)?
             .downcast_ref::<HashJoinExec>()
@@ -207,16 +264,28 @@ impl JoinPass {
     }
 
     /// Each pair builds on its smaller side, so a key that is frequent on one side only never has to fit in memory.
-    fn join_partitions(self, builds: Vec<(Plan, usize)>, probes: Vec<(Plan, usize)>, outputs: usize) -> Result<Vec<BatchStream>> {
+    fn join_partitions(
+        self,
+        builds: Vec<(Plan, usize)>,
+        probes: Vec<(Plan, usize)>,
+        outputs: usize,
+    ) -> Result<Vec<BatchStream>> {
         let swapped = self.swapped()?;
         let next = JoinPass { depth: self.depth + 1, ..self };
         let mut joins = Vec::from_iter((0..outputs).map(|_| Vec::new()));
-        for (at, ((build, build_bytes), (probe, probe_bytes))) in builds.into_iter().zip(probes).enumerate() {
+        for (at, ((build, build_bytes), (probe, probe_bytes))) in
+            builds.into_iter().zip(probes).enumerate()
+        {
             let parts = match swapped.clone().filter(|_| probe_bytes < build_bytes) {
                 Some(join) => JoinPass { join, ..next.clone() }.start(probe, build),
                 None => next.clone().start(build, probe),
             };
-            joins[at % outputs].push(parts.map_ok(|parts| futures::stream::iter(parts).flatten()).try_flatten_stream().boxed());
+            joins[at % outputs].push(
+                parts
+                    .map_ok(|parts| futures::stream::iter(parts).flatten())
+                    .try_flatten_stream()
+                    .boxed(),
+            );
         }
         Ok(joins.into_iter().map(|joins| futures::stream::iter(joins).flatten().boxed()).collect())
     }
@@ -229,7 +298,11 @@ impl std::fmt::Debug for HybridHashJoinExec {
 }
 
 impl DisplayAs for HybridHashJoinExec {
-    fn fmt_as(&self, format: DisplayFormatType, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    fn fmt_as(
+        &self,
+        format: DisplayFormatType,
+        f: &mut std::fmt::Formatter<'_>,
+    ) -> std::fmt::Result {
         self.join.fmt_as(format, f)
     }
 }
@@ -251,7 +324,10 @@ impl ExecutionPlan for HybridHashJoinExec {
         vec![false, true]
     }
 
-    fn apply_expressions(&self, visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+    fn apply_expressions(
+        &self,
+        visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
         self.join.apply_expressions(visit)
     }
 
@@ -259,17 +335,30 @@ impl ExecutionPlan for HybridHashJoinExec {
         Ok(Self::plan(self.join.builder().with_new_children(children)?.build()?))
     }
 
-    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+    fn execute(
+        &self,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
         let started = self.started.get_or_init(|| {
-            let pass = JoinPass { join: self.join.clone(), context, spills: SpillMetrics::new(&self.metrics, 0), depth: 0 };
+            let pass = JoinPass {
+                join: self.join.clone(),
+                context,
+                spills: SpillMetrics::new(&self.metrics, 0),
+                depth: 0,
+            };
             let streams = pass.start(self.join.left.clone(), self.join.right.clone());
-            streams.map_ok(|streams| Arc::new(Mutex::new(streams.into_iter().map(Some).collect()))).map_err(Arc::new).boxed().shared()
+            streams
+                .map_ok(|streams| Arc::new(Mutex::new(streams.into_iter().map(Some).collect())))
+                .map_err(Arc::new)
+                .boxed()
+                .shared()
         });
         let own = started.clone().map(move |streams| {
             // A nested loop join that runs out of memory starts its input again.
-            streams.map_err(DataFusionError::Shared)?.lock()[partition]
-                .take()
-                .ok_or_else(|| DataFusionError::ResourcesExhausted("a hash join cannot be repeated".into()))
+            streams.map_err(DataFusionError::Shared)?.lock()[partition].take().ok_or_else(|| {
+                DataFusionError::ResourcesExhausted("a hash join cannot be repeated".into())
+            })
         });
         let output = MetricBuilder::new(&self.metrics).output_rows(partition);
         let rows = own.try_flatten_stream().inspect_ok(move |batch| output.add(batch.num_rows()));

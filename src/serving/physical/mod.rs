@@ -33,10 +33,15 @@ type Plan = Arc<dyn ExecutionPlan>;
 
 /// The required optimizer rules and the chosen optional ones.
 pub(crate) fn optimizer_rules(is_chosen: &dyn Fn(&str) -> bool) -> Vec<PhysicalRule> {
-    rules::physical(is_chosen, Arc::new(sort_orders::ProvenOrders)).into_iter().map(pushdown::guarded).collect()
+    rules::physical(is_chosen, Arc::new(sort_orders::ProvenOrders))
+        .into_iter()
+        .map(pushdown::guarded)
+        .collect()
 }
 
 /// The steps after the last optimizer rule, which would reject or undo them.
 pub(crate) fn finish(plan: Plan, sizes: &BatchSizes) -> datafusion::common::Result<Plan> {
-    recursion::take_over(projection::split_all(sizes.apply(sort_orders::hide_from_aggregates(plan)?)?)?)
+    recursion::take_over(projection::split_all(
+        sizes.apply(sort_orders::hide_from_aggregates(plan)?)?,
+    )?)
 }

@@ -30,13 +30,29 @@ pub(super) struct SplittingEvaluator {
 impl SplittingEvaluator {
     pub fn new(exprs: Arc<[Arc<dyn PhysicalExpr>]>, columns: usize) -> Self {
         let has_side_effects = exprs.iter().any(|expr| memory::has_side_effects(expr.as_ref()));
-        let splitter = if has_side_effects { BatchSplitter::without_retry() } else { BatchSplitter::default() };
-        let constant_bytes = exprs.iter().map(|expr| memory::repeated_constant_bytes(expr.as_ref())).max().unwrap_or(0);
-        SplittingEvaluator { exprs, columns, constant_bytes, splitter: Arc::new(Mutex::new(splitter)) }
+        let splitter = if has_side_effects {
+            BatchSplitter::without_retry()
+        } else {
+            BatchSplitter::default()
+        };
+        let constant_bytes = exprs
+            .iter()
+            .map(|expr| memory::repeated_constant_bytes(expr.as_ref()))
+            .max()
+            .unwrap_or(0);
+        SplittingEvaluator {
+            exprs,
+            columns,
+            constant_bytes,
+            splitter: Arc::new(Mutex::new(splitter)),
+        }
     }
 
     /// Takes the first rows off a batch, and returns their number and their values. `None`: the batch is empty.
-    pub fn next_part(&self, batch: &mut RecordBatch) -> eddyline_types::Result<Option<(usize, Vec<ColumnarValue>)>> {
+    pub fn next_part(
+        &self,
+        batch: &mut RecordBatch,
+    ) -> eddyline_types::Result<Option<(usize, Vec<ColumnarValue>)>> {
         let available = batch.num_rows();
         if available == 0 {
             return Ok(None);
@@ -46,7 +62,11 @@ impl SplittingEvaluator {
             let part = if rows == available { batch.clone() } else { batch.slice(0, rows) };
             let evaluate = |(at, expr): (usize, &Arc<dyn PhysicalExpr>)| {
                 let value = expr.evaluate(&part).map_err(from_datafusion)?;
-                if at < self.columns { into_column(value, rows).map(ColumnarValue::Array) } else { Ok(value) }
+                if at < self.columns {
+                    into_column(value, rows).map(ColumnarValue::Array)
+                } else {
+                    Ok(value)
+                }
             };
             self.exprs.iter().enumerate().map(evaluate).collect()
         });
@@ -63,14 +83,22 @@ pub(super) fn batch_of(
     columns: Vec<arrow::array::ArrayRef>,
     rows: usize,
 ) -> eddyline_types::Result<RecordBatch> {
-    Ok(RecordBatch::try_new_with_options(schema.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?)
+    Ok(RecordBatch::try_new_with_options(
+        schema.clone(),
+        columns,
+        &RecordBatchOptions::new().with_row_count(Some(rows)),
+    )?)
 }
 
 /// Replaces the projections that compute something.
 pub(super) fn split_all(plan: Plan) -> Result<Plan> {
     let replaced = plan.map_up(|node| {
-        let computes = |projection: &&ProjectionExec| projection.expr().iter().any(|output| output.expr.downcast_ref::<Column>().is_none());
-        let Some(projection) = node.downcast_ref::<ProjectionExec>().filter(computes) else { return Ok(Transformed::no(node)) };
+        let computes = |projection: &&ProjectionExec| {
+            projection.expr().iter().any(|output| output.expr.downcast_ref::<Column>().is_none())
+        };
+        let Some(projection) = node.downcast_ref::<ProjectionExec>().filter(computes) else {
+            return Ok(Transformed::no(node));
+        };
         let exprs: Arc<[_]> = projection.expr().iter().map(|output| output.expr.clone()).collect();
         let schema = node.schema();
         let flat_map: FlatMap = Arc::new(move || {
@@ -80,13 +108,22 @@ pub(super) fn split_all(plan: Plan) -> Result<Plan> {
                 let evaluator = evaluator.clone();
                 let schema = schema.clone();
                 Box::new(move || {
-                    let Some((rows, values)) = evaluator.next_part(&mut batch)? else { return Ok(None) };
-                    let columns = values.into_iter().map(|value| into_column(value, rows)).collect::<eddyline_types::Result<_>>()?;
+                    let Some((rows, values)) = evaluator.next_part(&mut batch)? else {
+                        return Ok(None);
+                    };
+                    let columns = values
+                        .into_iter()
+                        .map(|value| into_column(value, rows))
+                        .collect::<eddyline_types::Result<_>>()?;
                     batch_of(&schema, columns, rows).map(Some)
                 })
             })
         });
-        Ok(Transformed::yes(AdapterExec::standing_in(node.clone(), projection.input().clone(), flat_map)))
+        Ok(Transformed::yes(AdapterExec::standing_in(
+            node.clone(),
+            projection.input().clone(),
+            flat_map,
+        )))
     });
     Ok(replaced?.data)
 }

@@ -47,10 +47,15 @@ impl PartitionStream for WorkTableScan {
     }
 
     fn execute(&self, context: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let mut tables = std::iter::successors(context.session_config().get_extension::<WorkTable>(), |table| table.outer.clone());
+        let mut tables =
+            std::iter::successors(context.session_config().get_extension::<WorkTable>(), |table| {
+                table.outer.clone()
+            });
         let batches = match tables.find(|table| table.name == self.name) {
             Some(table) => table.rows.lock().iter().cloned().map(Ok).collect(),
-            None => vec![Err(internal_datafusion_err!("a work table is read outside its recursive term"))],
+            None => vec![Err(internal_datafusion_err!(
+                "a work table is read outside its recursive term"
+            ))],
         };
         Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), futures::stream::iter(batches)))
     }
@@ -60,10 +65,18 @@ impl PartitionStream for WorkTableScan {
 pub(crate) fn with_shared_work_tables(plan: LogicalPlan) -> Result<LogicalPlan> {
     let replaced = plan.map_all_up(|node| {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
-        let name = source_as_provider(&scan.source).ok().and_then(|of| Some(of.downcast_ref::<CteWorkTable>()?.name().to_owned()));
+        let name = source_as_provider(&scan.source)
+            .ok()
+            .and_then(|of| Some(of.downcast_ref::<CteWorkTable>()?.name().to_owned()));
         let Some(name) = name else { return Ok(Transformed::no(node)) };
-        let table = StreamingTable::try_new(scan.source.schema(), vec![Arc::new(WorkTableScan { name, schema: scan.source.schema() })])?;
-        Ok(Transformed::yes(LogicalPlan::TableScan(TableScan { source: provider_as_source(Arc::new(table)), ..scan.clone() })))
+        let table = StreamingTable::try_new(
+            scan.source.schema(),
+            vec![Arc::new(WorkTableScan { name, schema: scan.source.schema() })],
+        )?;
+        Ok(Transformed::yes(LogicalPlan::TableScan(TableScan {
+            source: provider_as_source(Arc::new(table)),
+            ..scan.clone()
+        })))
     });
     Ok(replaced?.data)
 }
@@ -91,13 +104,18 @@ impl Recursion {
                 }
                 *self.table.rows.lock() = std::mem::take(&mut self.found);
                 self.bytes = [self.bytes[1], 0];
-                self.round = execute_stream(reset_plan_states(self.term.clone())?, self.context.clone())?;
+                self.round =
+                    execute_stream(reset_plan_states(self.term.clone())?, self.context.clone())?;
                 continue;
             };
             let batch = self.unseen(batch)?;
             if batch.num_rows() > 0 {
                 self.bytes[1] += batch.get_array_memory_size();
-                self.memory.try_resize(self.bytes[0] + self.bytes[1] + self.seen.as_ref().map_or(0, |seen| seen.size()))?;
+                self.memory.try_resize(
+                    self.bytes[0]
+                        + self.bytes[1]
+                        + self.seen.as_ref().map_or(0, |seen| seen.size()),
+                )?;
                 self.found.push(batch.clone());
                 return Ok(Some((batch, self)));
             }
@@ -106,32 +124,55 @@ impl Recursion {
 
     fn unseen(&mut self, batch: RecordBatch) -> Result<RecordBatch> {
         let Some(seen) = &mut self.seen else { return Ok(batch) };
-        let keys = batch.columns().iter().map(|column| canonical(column).map_err(into_datafusion)).collect::<Result<Vec<_>>>()?;
+        let keys = batch
+            .columns()
+            .iter()
+            .map(|column| canonical(column).map_err(into_datafusion))
+            .collect::<Result<Vec<_>>>()?;
         let known = seen.len();
         let mut groups = Vec::new();
         seen.intern(&keys, &mut groups)?;
         let mut is_new = vec![true; seen.len() - known];
-        let firsts = groups.iter().map(|group| Some(group.checked_sub(known).is_some_and(|at| std::mem::take(&mut is_new[at]))));
+        let firsts = groups.iter().map(|group| {
+            Some(group.checked_sub(known).is_some_and(|at| std::mem::take(&mut is_new[at])))
+        });
         Ok(filter_record_batch(&batch, &BooleanArray::from_iter(firsts))?)
     }
 }
 
-fn execute(plan: &Plan, _partition: usize, outer: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-    let query = plan.downcast_ref::<RecursiveQueryExec>().ok_or_else(|| internal_datafusion_err!("a recursive query was expected"))?;
-    let table =
-        Arc::new(WorkTable { name: query.name().to_owned(), rows: Mutex::default(), outer: outer.session_config().get_extension() });
+fn execute(
+    plan: &Plan,
+    _partition: usize,
+    outer: Arc<TaskContext>,
+) -> Result<SendableRecordBatchStream> {
+    let query = plan
+        .downcast_ref::<RecursiveQueryExec>()
+        .ok_or_else(|| internal_datafusion_err!("a recursive query was expected"))?;
+    let table = Arc::new(WorkTable {
+        name: query.name().to_owned(),
+        rows: Mutex::default(),
+        outer: outer.session_config().get_extension(),
+    });
     let config = outer.session_config().clone().with_extension(table.clone());
     let recursion = Recursion {
         term: query.recursive_term().clone(),
-        context: Arc::new(TaskContext::default().with_session_config(config).with_runtime(outer.runtime_env())),
+        context: Arc::new(
+            TaskContext::default().with_session_config(config).with_runtime(outer.runtime_env()),
+        ),
         table,
         found: Vec::new(),
         bytes: [0; 2],
-        seen: query.is_distinct().then(|| new_group_values(plan.schema(), &GroupOrdering::None)).transpose()?,
+        seen: query
+            .is_distinct()
+            .then(|| new_group_values(plan.schema(), &GroupOrdering::None))
+            .transpose()?,
         memory: MemoryConsumer::new("RecursiveQuery").register(outer.memory_pool()),
         round: execute_stream(query.static_term().clone(), outer)?,
     };
-    Ok(Box::pin(RecordBatchStreamAdapter::new(plan.schema(), futures::stream::try_unfold(recursion, Recursion::next))))
+    Ok(Box::pin(RecordBatchStreamAdapter::new(
+        plan.schema(),
+        futures::stream::try_unfold(recursion, Recursion::next),
+    )))
 }
 
 /// Runs the recursive queries of a finished plan.

@@ -60,17 +60,27 @@ impl RuntimeFilter {
     pub(super) fn new(keys: Vec<ArrayRef>) -> Result<Option<Self>> {
         use DataType::{Binary, Date32, LargeUtf8, Timestamp, Utf8};
         let rows: usize = keys.iter().map(Array::len).sum();
-        let is_plain = |of: &DataType| of.is_signed_integer() || matches!(of, Utf8 | LargeUtf8 | Binary | Date32 | Timestamp(..));
+        let is_plain = |of: &DataType| {
+            of.is_signed_integer()
+                || matches!(of, Utf8 | LargeUtf8 | Binary | Date32 | Timestamp(..))
+        };
         if rows > MAX_KEYS || !keys.iter().all(|keys| is_plain(keys.data_type())) {
             return Ok(None);
         }
         let codes = keys.iter().map(codes).collect::<Result<Vec<_>>>()?;
         let largest = codes.iter().flatten().copied().max().unwrap_or(0);
         let is_exact = largest < MAX_EXACT_BITS;
-        let bits = if is_exact { largest as usize * 2 } else { rows * BITS_PER_KEY }.max(1 << 16).next_power_of_two();
+        let bits = if is_exact { largest as usize * 2 } else { rows * BITS_PER_KEY }
+            .max(1 << 16)
+            .next_power_of_two();
         let shift = u64::BITS - bits.ilog2();
         let multiplier = if is_exact { 1 << shift } else { FIBONACCI_MULTIPLIER };
-        let mut filter = RuntimeFilter { words: vec![0; bits / 64], multiplier, shift, keys: (rows <= MAX_POINTS).then_some(keys) };
+        let mut filter = RuntimeFilter {
+            words: vec![0; bits / 64],
+            multiplier,
+            shift,
+            keys: (rows <= MAX_POINTS).then_some(keys),
+        };
         for code in codes.into_iter().flatten() {
             let bit = filter.bit(code);
             filter.words[bit / 64] |= 1 << (bit % 64);
@@ -87,15 +97,22 @@ impl RuntimeFilter {
             let bit = self.bit(code(*key));
             self.words[bit / 64] >> (bit % 64) & 1
         };
-        let words = Vec::from_iter(keys.chunks(64).map(|keys| keys.iter().rfold(0, |word, key| word << 1 | found(key)).to_le()));
+        let words = Vec::from_iter(
+            keys.chunks(64)
+                .map(|keys| keys.iter().rfold(0, |word, key| word << 1 | found(key)).to_le()),
+        );
         BooleanBuffer::new(words.into(), 0, keys.len())
     }
 
     /// The rows that may match.
     pub(super) fn matches(&self, values: &ArrayRef) -> Result<BooleanBuffer> {
         let matches = match values.data_type() {
-            DataType::Int32 => self.test(values.as_primitive::<Int32Type>().values(), |key| key as u64),
-            DataType::Int64 => self.test(values.as_primitive::<Int64Type>().values(), |key| key as u64),
+            DataType::Int32 => {
+                self.test(values.as_primitive::<Int32Type>().values(), |key| key as u64)
+            }
+            DataType::Int64 => {
+                self.test(values.as_primitive::<Int64Type>().values(), |key| key as u64)
+            }
             _ => self.test(&codes(values)?, |code| code),
         };
         Ok(values.nulls().map_or(matches.clone(), |nulls| &matches & nulls.inner()))
@@ -103,8 +120,15 @@ impl RuntimeFilter {
 
     /// The keys as constants, unless there are more than `limit`.
     pub(super) fn few_keys(&self, limit: usize) -> Option<Vec<Expr>> {
-        let keys = self.keys.as_ref().filter(|keys| keys.iter().map(Array::len).sum::<usize>() <= limit)?;
-        keys.iter().flat_map(|keys| (0..keys.len()).map(move |row| ScalarValue::try_from_array(keys, row).ok().map(lit))).collect()
+        let keys = self
+            .keys
+            .as_ref()
+            .filter(|keys| keys.iter().map(Array::len).sum::<usize>() <= limit)?;
+        keys.iter()
+            .flat_map(|keys| {
+                (0..keys.len()).map(move |row| ScalarValue::try_from_array(keys, row).ok().map(lit))
+            })
+            .collect()
     }
 }
 
@@ -134,30 +158,56 @@ fn push_to_column(plan: &Plan, column: usize, filter: &PushedFilter) {
     }
     if let Some(scan) = plan.downcast_ref::<RelationScanExec>() {
         scan.add_filter(column, filter.clone());
-    } else if let Some(select) =
-        plan.downcast_ref::<ProjectionExec>().filter(|select| !select.expr().iter().any(|output| is_volatile(&output.expr)))
+    } else if let Some(select) = plan
+        .downcast_ref::<ProjectionExec>()
+        .filter(|select| !select.expr().iter().any(|output| is_volatile(&output.expr)))
     {
         push_down(select.input(), &select.expr()[column].expr, filter);
-    } else if let Some(test) = plan.downcast_ref::<FilterExec>().filter(|test| !is_volatile(test.predicate())) {
-        push_to_column(test.input(), test.projection().as_ref().map_or(column, |columns| columns[column]), filter);
-    } else if let Some(aggregate) = plan.downcast_ref::<AggregateExec>().filter(|aggregate| !aggregate.group_expr().has_grouping_set()) {
-        aggregate
-            .group_expr()
-            .expr()
-            .get(column)
-            .inspect(|(key, _)| push_down(aggregate.input(), key, &PushedFilter { is_optional: false, ..filter.clone() }));
+    } else if let Some(test) =
+        plan.downcast_ref::<FilterExec>().filter(|test| !is_volatile(test.predicate()))
+    {
+        push_to_column(
+            test.input(),
+            test.projection().as_ref().map_or(column, |columns| columns[column]),
+            filter,
+        );
+    } else if let Some(aggregate) = plan
+        .downcast_ref::<AggregateExec>()
+        .filter(|aggregate| !aggregate.group_expr().has_grouping_set())
+    {
+        aggregate.group_expr().expr().get(column).inspect(|(key, _)| {
+            push_down(
+                aggregate.input(),
+                key,
+                &PushedFilter { is_optional: false, ..filter.clone() },
+            )
+        });
     } else if let Some(HybridHashJoinExec { join, .. }) = plan.downcast_ref() {
         let column = join.projection.as_ref().map_or(column, |columns| columns[column]);
         // Never to a side whose missing rows would add output. A filter of the build side reaches the probe side through that join's own.
         match (join.join_type, column.checked_sub(join.left.schema().fields().len())) {
-            (JoinType::RightSemi | JoinType::RightAnti, _) => push_to_column(&join.right, column, filter),
-            (JoinType::Inner | JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark, None) => {
+            (JoinType::RightSemi | JoinType::RightAnti, _) => {
+                push_to_column(&join.right, column, filter)
+            }
+            (
+                JoinType::Inner
+                | JoinType::Left
+                | JoinType::LeftSemi
+                | JoinType::LeftAnti
+                | JoinType::LeftMark,
+                None,
+            ) => {
                 push_to_column(&join.left, column, filter);
             }
             (JoinType::Inner | JoinType::Right, Some(column)) => {
                 push_to_column(&join.right, column, filter);
-                let is_key = |key: &Arc<dyn PhysicalExpr>| key.downcast_ref::<Column>().is_some_and(|key| key.index() == column);
-                let equal = join.on.iter().filter(|(_, key)| join.join_type == JoinType::Inner && is_key(key));
+                let is_key = |key: &Arc<dyn PhysicalExpr>| {
+                    key.downcast_ref::<Column>().is_some_and(|key| key.index() == column)
+                };
+                let equal = join
+                    .on
+                    .iter()
+                    .filter(|(_, key)| join.join_type == JoinType::Inner && is_key(key));
                 equal.for_each(|(key, _)| push_down(&join.left, key, filter));
             }
             _ => {}

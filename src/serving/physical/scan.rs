@@ -16,7 +16,10 @@ use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType, SchedulingType};
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream};
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties,
+    SendableRecordBatchStream,
+};
 use eddyline_store::ScanCondition;
 use eddyline_types::{VNODE_COUNT, VNode, vnode};
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -50,8 +53,16 @@ fn condition(filter: &Expr, schema: &Schema) -> Option<ScanCondition> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
     let (column, field) = schema.column_with_name(left.try_as_col()?.name())?;
     let of = field.data_type();
-    let is_plain = of.is_integer() || matches!(of, DataType::Utf8 | DataType::Date32 | DataType::Timestamp(..) | DataType::Decimal128(..));
-    let value = right.as_literal().filter(|value| is_plain && !value.is_null() && value.data_type() == *of)?.to_array().ok()?;
+    let is_plain = of.is_integer()
+        || matches!(
+            of,
+            DataType::Utf8 | DataType::Date32 | DataType::Timestamp(..) | DataType::Decimal128(..)
+        );
+    let value = right
+        .as_literal()
+        .filter(|value| is_plain && !value.is_null() && value.data_type() == *of)?
+        .to_array()
+        .ok()?;
     let order = match op {
         Operator::Lt | Operator::LtEq => Ordering::Less,
         Operator::Eq => Ordering::Equal,
@@ -74,7 +85,10 @@ impl RelationScanExec {
         let count = if desc.distribution == 0 { 1 } else { threads.clamp(1, VNODE_COUNT) as u32 };
         let mut partitions = Vec::new();
         for vnodes in (0..count).map(|at| vnode::range_of_shard(at, count)) {
-            if !key_range::ranges(desc, &filters, vnodes.clone()).map_err(into_datafusion)?.is_empty() {
+            if !key_range::ranges(desc, &filters, vnodes.clone())
+                .map_err(into_datafusion)?
+                .is_empty()
+            {
                 partitions.push(vnodes);
             }
         }
@@ -82,15 +96,37 @@ impl RelationScanExec {
             return Ok(Arc::new(datafusion::physical_plan::empty::EmptyExec::new(schema)));
         }
         // Together they must still cover all vnodes: a runtime filter may lead to another index.
-        let starts = Vec::from_iter([0].into_iter().chain(partitions[1..].iter().map(|vnodes| vnodes.start)).chain([VNODE_COUNT as VNode]));
+        let starts = Vec::from_iter(
+            [0].into_iter()
+                .chain(partitions[1..].iter().map(|vnodes| vnodes.start))
+                .chain([VNODE_COUNT as VNode]),
+        );
         let partitions = Vec::from_iter(starts.windows(2).map(|pair| pair[0]..pair[1]));
         let partitioning = Partitioning::UnknownPartitioning(partitions.len());
-        let properties =
-            PlanProperties::new(EquivalenceProperties::new(schema), partitioning, EmissionType::Incremental, Boundedness::Bounded);
+        let properties = PlanProperties::new(
+            EquivalenceProperties::new(schema),
+            partitioning,
+            EmissionType::Incremental,
+            Boundedness::Bounded,
+        );
         let properties = Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative));
         let (runtime_filters, access, metrics) = Default::default();
-        let terms = (key_range::fixed(desc, &filters) < desc.key.len()).then(|| table.term_scan(&filters)).flatten().map(Arc::new);
-        Ok(Arc::new(RelationScanExec { table, columns, filters, limit, partitions, runtime_filters, access, terms, properties, metrics }))
+        let terms = (key_range::fixed(desc, &filters) < desc.key.len())
+            .then(|| table.term_scan(&filters))
+            .flatten()
+            .map(Arc::new);
+        Ok(Arc::new(RelationScanExec {
+            table,
+            columns,
+            filters,
+            limit,
+            partitions,
+            runtime_filters,
+            access,
+            terms,
+            properties,
+            metrics,
+        }))
     }
 
     /// It applies to the partitions that have not started.
@@ -106,17 +142,28 @@ impl RelationScanExec {
                 let desc = self.table.nearest(filters, &self.columns).desc();
                 key_range::fixed(desc, filters) >= desc.distribution.max(1)
             };
-            let Some(keys) = filter.keys.few_keys(seeks).filter(|_| !is_keyed(&filters)) else { continue };
-            filters.push(Expr::Column(Column::new_unqualified(self.schema().field(*column).name())).in_list(keys, false));
+            let Some(keys) = filter.keys.few_keys(seeks).filter(|_| !is_keyed(&filters)) else {
+                continue;
+            };
+            filters.push(
+                Expr::Column(Column::new_unqualified(self.schema().field(*column).name()))
+                    .in_list(keys, false),
+            );
             if !is_keyed(&filters) {
                 filters.pop();
             }
         }
-        let conditions = filters.iter().filter_map(|filter| condition(filter, self.table.reader().schema())).collect();
+        let conditions = filters
+            .iter()
+            .filter_map(|filter| condition(filter, self.table.reader().schema()))
+            .collect();
         (self.table.nearest(&filters, &self.columns).clone().with_conditions(conditions), filters)
     }
 
-    async fn rows(&self, partition: usize) -> eddyline_types::Result<impl Stream<Item = Result<RecordBatch>> + use<>> {
+    async fn rows(
+        &self,
+        partition: usize,
+    ) -> eddyline_types::Result<impl Stream<Item = Result<RecordBatch>> + use<>> {
         let vnodes = self.partitions[partition].clone();
         let found = match &self.terms {
             Some(terms) => terms.rows(self.table.reader(), vnodes.clone(), &self.columns).await?,
@@ -124,9 +171,15 @@ impl RelationScanExec {
         };
         let scan = || {
             let (reader, filters) = self.access.get_or_init(|| self.choose_access());
-            reader.scan(key_range::ranges(reader.desc(), filters, vnodes)?, self.columns.clone(), self.limit)
+            reader.scan(
+                key_range::ranges(reader.desc(), filters, vnodes)?,
+                self.columns.clone(),
+                self.limit,
+            )
         };
-        let mut runtime_filters = Vec::from_iter(self.runtime_filters.lock().iter().map(|(column, filter)| (*column, filter.clone(), 0)));
+        let mut runtime_filters = Vec::from_iter(
+            self.runtime_filters.lock().iter().map(|(column, filter)| (*column, filter.clone(), 0)),
+        );
         let scanned = MetricBuilder::new(&self.metrics).counter("scanned_rows", partition);
         let output = MetricBuilder::new(&self.metrics).output_rows(partition);
         Ok(found.map_or_else(scan, Ok)?.map(move |batch| {
@@ -141,7 +194,10 @@ impl RelationScanExec {
                 if filter.is_optional && matches.count_set_bits() * 3 > batch.num_rows() * 2 {
                     *pause = RETRY_BATCHES;
                 } else {
-                    batch = arrow::compute::filter_record_batch(&batch, &BooleanArray::new(matches, None))?;
+                    batch = arrow::compute::filter_record_batch(
+                        &batch,
+                        &BooleanArray::new(matches, None),
+                    )?;
                 }
             }
             output.add(batch.num_rows());
@@ -153,9 +209,20 @@ impl RelationScanExec {
 impl DisplayAs for RelationScanExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let reader = self.access.get().map_or(self.table.reader(), |(reader, _)| reader);
-        let columns = Vec::from_iter(self.schema().fields().iter().map(|field| field.name().clone()));
-        let index = self.terms.as_ref().map(|terms| format!(" by {}", terms.index.relation().name)).unwrap_or_default();
-        write!(f, "{}: {}{index}, projection=[{}]", self.name(), reader.relation().name, columns.join(", "))
+        let columns =
+            Vec::from_iter(self.schema().fields().iter().map(|field| field.name().clone()));
+        let index = self
+            .terms
+            .as_ref()
+            .map(|terms| format!(" by {}", terms.index.relation().name))
+            .unwrap_or_default();
+        write!(
+            f,
+            "{}: {}{index}, projection=[{}]",
+            self.name(),
+            reader.relation().name,
+            columns.join(", ")
+        )
     }
 }
 
@@ -172,7 +239,10 @@ impl ExecutionPlan for RelationScanExec {
         Vec::new()
     }
 
-    fn apply_expressions(&self, _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
         Ok(TreeNodeRecursion::Continue)
     }
 
@@ -182,8 +252,14 @@ impl ExecutionPlan for RelationScanExec {
 
     fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let scan = self.clone();
-        let rows = futures::stream::once(async move { scan.rows(partition).await.map_err(into_datafusion) }).try_flatten();
-        Ok(datafusion::physical_plan::coop::make_cooperative(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows))))
+        let rows =
+            futures::stream::once(
+                async move { scan.rows(partition).await.map_err(into_datafusion) },
+            )
+            .try_flatten();
+        Ok(datafusion::physical_plan::coop::make_cooperative(Box::pin(
+            RecordBatchStreamAdapter::new(self.schema(), rows),
+        )))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {

@@ -13,7 +13,9 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::config::ConfigOptions;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::{LexOrdering, PhysicalExpr, PhysicalSortExpr, PhysicalSortRequirement};
+use datafusion::physical_expr::{
+    LexOrdering, PhysicalExpr, PhysicalSortExpr, PhysicalSortRequirement,
+};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::enforce_distribution::{
@@ -40,8 +42,14 @@ pub(crate) struct ProvenOrders;
 impl PhysicalOptimizerRule for ProvenOrders {
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
         let keys = PlanWithKeyRequirements::new_default(super::hash_join::replace_all(plan)?);
-        let plan = datafusion::common::tree_node::TreeNode::transform_down(keys, adjust_input_keys_ordering)?.data.plan;
-        let plan = unnest::stream_all(plan)?.map_up(compute_volatile_keys)?.data.map_up(hide_claims)?.data;
+        let plan = datafusion::common::tree_node::TreeNode::transform_down(
+            keys,
+            adjust_input_keys_ordering,
+        )?
+        .data
+        .plan;
+        let plan =
+            unnest::stream_all(plan)?.map_up(compute_volatile_keys)?.data.map_up(hide_claims)?.data;
         Ok(place_exchanges(plan, config)?.map_up(place_sorts)?.data)
     }
 
@@ -60,12 +68,20 @@ fn partitions(plan: &Plan) -> usize {
 
 /// A sort evaluates its keys several times, and takes a volatile call with constant arguments for a constant. Such keys become columns.
 fn compute_volatile_keys(node: Plan) -> Result<Transformed<Plan>> {
-    let Some(sort) = node.downcast_ref::<SortExec>().filter(|sort| sort.expr().iter().any(|key| is_volatile(&key.expr))) else {
+    let Some(sort) = node
+        .downcast_ref::<SortExec>()
+        .filter(|sort| sort.expr().iter().any(|key| is_volatile(&key.expr)))
+    else {
         return Ok(Transformed::no(node));
     };
     let column = |name: &str, at: usize| Arc::new(Column::new(name, at)) as Arc<dyn PhysicalExpr>;
-    let columns: Vec<_> =
-        node.schema().fields().iter().enumerate().map(|(at, field)| (column(field.name(), at), field.name().clone())).collect();
+    let columns: Vec<_> = node
+        .schema()
+        .fields()
+        .iter()
+        .enumerate()
+        .map(|(at, field)| (column(field.name(), at), field.name().clone()))
+        .collect();
     let mut extended = columns.clone();
     let mut keys = Vec::new();
     for key in sort.expr().iter() {
@@ -74,7 +90,9 @@ fn compute_volatile_keys(node: Plan) -> Result<Transformed<Plan>> {
         extended.push((key.expr.clone(), name));
     }
     let keys = LexOrdering::new(keys).expect("a sort has a key");
-    let sorted = SortExec::new(keys, Arc::new(ProjectionExec::try_new(extended, sort.input().clone())?)).with_fetch(sort.fetch());
+    let sorted =
+        SortExec::new(keys, Arc::new(ProjectionExec::try_new(extended, sort.input().clone())?))
+            .with_fetch(sort.fetch());
     Ok(Transformed::yes(Arc::new(ProjectionExec::try_new(columns, Arc::new(sorted))?)))
 }
 
@@ -87,14 +105,23 @@ fn hide_claims(node: Plan) -> Result<Transformed<Plan>> {
                 && partial.aggr_expr().iter().all(|call| call.order_bys().is_empty())
         })
     };
-    let hidden = |input: &Plan| if is_plain_partial(input) { input.clone() } else { AdapterExec::claiming(input.clone(), None) };
+    let hidden = |input: &Plan| {
+        if is_plain_partial(input) {
+            input.clone()
+        } else {
+            AdapterExec::claiming(input.clone(), None)
+        }
+    };
     let inputs = node.children().into_iter().map(hidden).collect();
     replace_children_if_necessary(node, inputs).map(Transformed::yes)
 }
 
 /// Whether an operator turns each batch into one batch, in order.
 fn is_row_wise(plan: &Plan) -> bool {
-    plan.is::<ProjectionExec>() || plan.is::<FilterExec>() || plan.is::<GlobalLimitExec>() || plan.is::<LocalLimitExec>()
+    plan.is::<ProjectionExec>()
+        || plan.is::<FilterExec>()
+        || plan.is::<GlobalLimitExec>()
+        || plan.is::<LocalLimitExec>()
 }
 
 /// Whether rows come from an ORDER BY, whose order the select list and LIMIT have to keep.
@@ -131,24 +158,42 @@ fn proven_order(plan: &Plan) -> Vec<PhysicalSortExpr> {
     }
     // A series of integers.
     if plan.is::<LazyMemoryExec>() {
-        return plan.equivalence_properties().output_ordering().map(|order| order.to_vec()).unwrap_or_default();
+        return plan
+            .equivalence_properties()
+            .output_ordering()
+            .map(|order| order.to_vec())
+            .unwrap_or_default();
     }
     let [input] = plan.children()[..] else { return Vec::new() };
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-        return projected(input, plan, |key| projection.expr().iter().position(|output| output.expr.eq(key)));
-    }
-    if let Some(columns) = plan.downcast_ref::<FilterExec>().and_then(|filter| filter.projection().as_ref()) {
         return projected(input, plan, |key| {
-            columns.iter().position(|at| key.downcast_ref::<Column>().is_some_and(|key| key.index() == *at))
+            projection.expr().iter().position(|output| output.expr.eq(key))
+        });
+    }
+    if let Some(columns) =
+        plan.downcast_ref::<FilterExec>().and_then(|filter| filter.projection().as_ref())
+    {
+        return projected(input, plan, |key| {
+            columns
+                .iter()
+                .position(|at| key.downcast_ref::<Column>().is_some_and(|key| key.index() == *at))
         });
     }
     let is_window = plan.is::<BoundedWindowAggExec>() || plan.is::<WindowAggExec>();
     let splits_one_partition = plan.is::<RepartitionExec>() && partitions(input) == 1;
-    if is_row_wise(plan) || is_transparent(plan.as_ref()) || is_window || splits_one_partition { proven_order(input) } else { Vec::new() }
+    if is_row_wise(plan) || is_transparent(plan.as_ref()) || is_window || splits_one_partition {
+        proven_order(input)
+    } else {
+        Vec::new()
+    }
 }
 
 /// The leading keys of the input's order that are columns of `plan`, where `position` finds them.
-fn projected(input: &Plan, plan: &Plan, position: impl Fn(&Arc<dyn PhysicalExpr>) -> Option<usize>) -> Vec<PhysicalSortExpr> {
+fn projected(
+    input: &Plan,
+    plan: &Plan,
+    position: impl Fn(&Arc<dyn PhysicalExpr>) -> Option<usize>,
+) -> Vec<PhysicalSortExpr> {
     let schema = plan.schema();
     let column = |key: PhysicalSortExpr| {
         let at = position(&key.expr)?;
@@ -160,7 +205,11 @@ fn projected(input: &Plan, plan: &Plan, position: impl Fn(&Arc<dyn PhysicalExpr>
 /// The rows of `input` in the required order, in as many partitions as before, and at most `fetch` of them.
 fn sorted(input: Plan, required: Vec<PhysicalSortRequirement>, fetch: Option<usize>) -> Plan {
     // Partitions are sorted in parallel and merged, not collected and sorted.
-    let parts = if input.is::<CoalescePartitionsExec>() && input.fetch().is_none() { input.children()[0].clone() } else { input.clone() };
+    let parts = if input.is::<CoalescePartitionsExec>() && input.fetch().is_none() {
+        input.children()[0].clone()
+    } else {
+        input.clone()
+    };
     let mut proven = proven_order(&parts);
     proven.truncate(required.len());
     let satisfies = |(has, wanted): (&PhysicalSortExpr, &PhysicalSortRequirement)| {
@@ -175,11 +224,19 @@ fn sorted(input: Plan, required: Vec<PhysicalSortRequirement>, fetch: Option<usi
         (true, None) => parts,
         (false, _) => {
             let is_parallel = partitions(&parts) > 1;
-            Arc::new(SortExec::new(order.clone(), parts).with_preserve_partitioning(is_parallel).with_fetch(fetch))
+            Arc::new(
+                SortExec::new(order.clone(), parts)
+                    .with_preserve_partitioning(is_parallel)
+                    .with_fetch(fetch),
+            )
         }
     };
     let parts = AdapterExec::claiming(parts, Some(order.clone()));
-    if is_merged { Arc::new(SortPreservingMergeExec::new(order, parts).with_fetch(fetch)) } else { parts }
+    if is_merged {
+        Arc::new(SortPreservingMergeExec::new(order, parts).with_fetch(fetch))
+    } else {
+        parts
+    }
 }
 
 fn place_sorts(node: Plan) -> Result<Transformed<Plan>> {
@@ -187,13 +244,20 @@ fn place_sorts(node: Plan) -> Result<Transformed<Plan>> {
         let required = sort.expr().iter().cloned().map(Into::into).collect();
         return Ok(Transformed::yes(sorted(sort.input().clone(), required, sort.fetch())));
     }
-    let inputs = node.children().into_iter().zip(node.required_input_ordering()).map(|(input, required)| match required {
-        // Only constant keys are satisfied without a sort: the input claims no order.
-        Some(required) if !input.equivalence_properties().ordering_satisfy_requirement(required.first().clone())? => {
-            Ok(sorted(input.clone(), required.into_single().into(), None))
-        }
-        Some(_) | None => Ok(input.clone()),
-    });
+    let inputs =
+        node.children().into_iter().zip(node.required_input_ordering()).map(|(input, required)| {
+            match required {
+                // Only constant keys are satisfied without a sort: the input claims no order.
+                Some(required)
+                    if !input
+                        .equivalence_properties()
+                        .ordering_satisfy_requirement(required.first().clone())? =>
+                {
+                    Ok(sorted(input.clone(), required.into_single().into(), None))
+                }
+                Some(_) | None => Ok(input.clone()),
+            }
+        });
     let inputs = inputs.collect::<Result<_>>()?;
     replace_children_if_necessary(node, inputs).map(Transformed::yes)
 }
@@ -201,7 +265,9 @@ fn place_sorts(node: Plan) -> Result<Transformed<Plan>> {
 /// An aggregate that sees the order of its calls' ORDER BY would take it for an order of its groups, which it is not for grouping sets.
 pub(super) fn hide_from_aggregates(plan: Plan) -> Result<Plan> {
     let hidden = plan.map_up(|node| match node.downcast_ref::<AggregateExec>() {
-        Some(aggregate) if aggregate.aggr_expr().iter().any(|call| !call.order_bys().is_empty()) => {
+        Some(aggregate)
+            if aggregate.aggr_expr().iter().any(|call| !call.order_bys().is_empty()) =>
+        {
             let input = AdapterExec::claiming(aggregate.input().clone(), None);
             replace_children_if_necessary(node, vec![input]).map(Transformed::yes)
         }

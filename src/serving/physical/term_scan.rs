@@ -26,8 +26,12 @@ const FETCHED_ROWS: usize = 1024;
 /// An expression of an index's definition as the optimizer would leave it in a filter.
 fn as_in_filters(stored: &RowExpr, table: &RelationReader) -> Option<Expr> {
     let named = |part: Expr| {
-        let field = part.try_as_col().and_then(|column| table.schema().fields().get(column.name.get(1..)?.parse::<usize>().ok()?));
-        Ok(field.map_or(Transformed::no(part), |field| Transformed::yes(Expr::Column(Column::new_unqualified(field.name())))))
+        let field = part.try_as_col().and_then(|column| {
+            table.schema().fields().get(column.name.get(1..)?.parse::<usize>().ok()?)
+        });
+        Ok(field.map_or(Transformed::no(part), |field| {
+            Transformed::yes(Expr::Column(Column::new_unqualified(field.name())))
+        }))
     };
     let expr = eddyline_expr::encode::decode(&stored.expr.bytes).ok()?.map_up(named).ok()?.data;
     let schema = Arc::new(DFSchema::try_from(table.schema().clone()).ok()?);
@@ -49,20 +53,29 @@ impl TermScan {
         let of = index.relation().index.as_ref()?;
         if let Some(predicate) = &of.details.predicate {
             let predicate = as_in_filters(predicate, table)?;
-            datafusion::logical_expr::utils::split_conjunction(&predicate).into_iter().all(|term| filters.contains(term)).then_some(())?;
+            datafusion::logical_expr::utils::split_conjunction(&predicate)
+                .into_iter()
+                .all(|term| filters.contains(term))
+                .then_some(())?;
         }
         let (mut search, mut limit) = (TermSearch::default(), None);
         for (key, number) in of.keys().iter().zip(0u8..) {
             let (value, data_type, entries) = match &key.value {
                 KeyPart::Column(at) => {
                     let field = table.schema().fields().get(*at)?;
-                    (Expr::Column(Column::new_unqualified(field.name())), field.data_type(), table.row_versions().ok()? / ROWS_PER_FETCH)
+                    (
+                        Expr::Column(Column::new_unqualified(field.name())),
+                        field.data_type(),
+                        table.row_versions().ok()? / ROWS_PER_FETCH,
+                    )
                 }
-                KeyPart::Expression(stored) => (as_in_filters(stored, table)?, &stored.expr.data_type, MAX_ENTRIES),
+                KeyPart::Expression(stored) => {
+                    (as_in_filters(stored, table)?, &stored.expr.data_type, MAX_ENTRIES)
+                }
             };
-            for (operator, operand) in
-                filters.iter().filter_map(|filter| TermOperator::of_condition(filter, data_type, &|own| *own == value))
-            {
+            for (operator, operand) in filters.iter().filter_map(|filter| {
+                TermOperator::of_condition(filter, data_type, &|own| *own == value)
+            }) {
                 let Some(constant) = operand.as_literal() else { continue };
                 search.add(number, operator, &constant.to_array().ok()?, 0).ok()?;
                 limit = limit.max(Some(entries.clamp(FETCHED_ROWS, MAX_ENTRIES)));
@@ -78,13 +91,25 @@ impl TermScan {
         vnodes: Range<VNode>,
         columns: &[usize],
     ) -> Result<Option<BoxStream<'static, Result<RecordBatch>>>> {
-        let search =
-            || async { TermIndex { index: &self.index, table }.search(&self.search, self.limit).await.map(|found| Some(found?.keys)) };
+        let search = || async {
+            TermIndex { index: &self.index, table }
+                .search(&self.search, self.limit)
+                .await
+                .map(|found| Some(found?.keys))
+        };
         let Some(keys) = self.keys.get_or_try_init(search).await? else { return Ok(None) };
-        let before =
-            |vnode: VNode| keys.iter().flatten().take_while(|key| TableKeyCodec::vnode_of_key(key).unwrap_or_default() < vnode).count();
+        let before = |vnode: VNode| {
+            keys.iter()
+                .flatten()
+                .take_while(|key| TableKeyCodec::vnode_of_key(key).unwrap_or_default() < vnode)
+                .count()
+        };
         let (start, end) = (before(vnodes.start), before(vnodes.end));
-        let parts = Vec::from_iter((start..end).step_by(FETCHED_ROWS).map(|first| keys.slice(first, FETCHED_ROWS.min(end - first))));
+        let parts = Vec::from_iter(
+            (start..end)
+                .step_by(FETCHED_ROWS)
+                .map(|first| keys.slice(first, FETCHED_ROWS.min(end - first))),
+        );
         let (table, columns) = (table.clone(), columns.to_vec());
         let fetch = move |keys: BinaryArray| {
             let (table, columns) = (table.clone(), columns.clone());

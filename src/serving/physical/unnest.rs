@@ -43,22 +43,35 @@ impl SetFunctions {
     /// The operator, and its input: that of the projection that computes its arrays, if there is one.
     fn of(unnest: &UnnestExec, schema: SchemaRef) -> Option<(Self, Plan)> {
         let before = unnest.input().schema();
-        let lists: Vec<usize> = unnest.list_column_indices().iter().map(|list| list.index_in_input_schema).collect();
+        let lists: Vec<usize> =
+            unnest.list_column_indices().iter().map(|list| list.index_in_input_schema).collect();
         let is_plain = unnest.struct_column_indices().is_empty()
             && unnest.list_column_indices().iter().all(|list| list.depth == 1)
             && lists.iter().all(|at| matches!(before.field(*at).data_type(), DataType::List(_)));
         if !is_plain {
             return None;
         }
-        let (mut exprs, input): (Vec<Arc<dyn PhysicalExpr>>, _) = match unnest.input().downcast_ref::<ProjectionExec>() {
-            Some(projection) => (projection.expr().iter().map(|output| output.expr.clone()).collect(), projection.input()),
-            None => (
-                before.fields().iter().enumerate().map(|(at, field)| Arc::new(Column::new(field.name(), at)) as _).collect(),
-                unnest.input(),
-            ),
-        };
+        let (mut exprs, input): (Vec<Arc<dyn PhysicalExpr>>, _) =
+            match unnest.input().downcast_ref::<ProjectionExec>() {
+                Some(projection) => (
+                    projection.expr().iter().map(|output| output.expr.clone()).collect(),
+                    projection.input(),
+                ),
+                None => (
+                    before
+                        .fields()
+                        .iter()
+                        .enumerate()
+                        .map(|(at, field)| Arc::new(Column::new(field.name(), at)) as _)
+                        .collect(),
+                    unnest.input(),
+                ),
+            };
         let series = |at: usize| {
-            exprs[at].downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == SERIES).map(|call| call.args().to_vec())
+            exprs[at]
+                .downcast_ref::<ScalarFunctionExpr>()
+                .filter(|call| call.name() == SERIES)
+                .map(|call| call.args().to_vec())
         };
         let expansion = match lists[..] {
             [only] => series(only).map(|arguments| (only, arguments)),
@@ -74,20 +87,29 @@ impl SetFunctions {
 
     /// How many of the expressions give a column.
     fn columns(&self) -> usize {
-        self.schema.fields().len() - usize::from(matches!(self.expansion, UnnestExpansion::Series(_)))
+        self.schema.fields().len()
+            - usize::from(matches!(self.expansion, UnnestExpansion::Series(_)))
     }
 
     /// The output for some evaluated input rows.
     fn expanded(&self, rows: usize, mut values: Vec<ColumnarValue>) -> Result<OutputBatches> {
         let arguments = values.split_off(self.columns());
-        let columns = values.into_iter().map(|value| into_column(value, rows)).collect::<Result<Vec<_>>>()?;
+        let columns =
+            values.into_iter().map(|value| into_column(value, rows)).collect::<Result<Vec<_>>>()?;
         let schema = self.schema.clone();
         match self.expansion {
             UnnestExpansion::Lists(ref lists) => {
-                let columns = columns.into_iter().enumerate().map(|(at, column)| (column, lists.contains(&at))).collect();
+                let columns = columns
+                    .into_iter()
+                    .enumerate()
+                    .map(|(at, column)| (column, lists.contains(&at)))
+                    .collect();
                 let mut unnesting = UnnestCursor::new(columns, rows)?;
                 Ok(Box::new(move || {
-                    unnesting.next_part(BATCH_ROWS)?.map(|part| batch_of(&schema, part.columns, part.rows.len())).transpose()
+                    unnesting
+                        .next_part(BATCH_ROWS)?
+                        .map(|part| batch_of(&schema, part.columns, part.rows.len()))
+                        .transpose()
                 }))
             }
             UnnestExpansion::Series(at) => {
@@ -104,7 +126,11 @@ impl SetFunctions {
         }
     }
 
-    fn parts(self: Arc<Self>, evaluator: SplittingEvaluator, mut batch: RecordBatch) -> OutputBatches {
+    fn parts(
+        self: Arc<Self>,
+        evaluator: SplittingEvaluator,
+        mut batch: RecordBatch,
+    ) -> OutputBatches {
         let mut current: OutputBatches = Box::new(|| Ok(None));
         Box::new(move || {
             loop {
@@ -113,7 +139,9 @@ impl SetFunctions {
                 }
                 // Free the old arrays before computing the next ones.
                 current = Box::new(|| Ok(None));
-                let Some((rows, values)) = evaluator.next_part(&mut batch)? else { return Ok(None) };
+                let Some((rows, values)) = evaluator.next_part(&mut batch)? else {
+                    return Ok(None);
+                };
                 current = self.expanded(rows, values)?;
             }
         })
@@ -121,13 +149,18 @@ impl SetFunctions {
 }
 
 fn widest_row(columns: &[ArrayRef], rows: usize) -> usize {
-    (0..rows).map(|row| columns.iter().map(|column| value_bytes(column, row..row + 1)).sum()).max().unwrap_or(0)
+    (0..rows)
+        .map(|row| columns.iter().map(|column| value_bytes(column, row..row + 1)).sum())
+        .max()
+        .unwrap_or(0)
 }
 
 /// Replaces DataFusion's operator, which builds all elements of a row at once.
 pub(super) fn stream_all(plan: Plan) -> datafusion::common::Result<Plan> {
     let replaced = plan.map_up(|node| {
-        let found = node.downcast_ref::<UnnestExec>().and_then(|unnest| SetFunctions::of(unnest, node.schema()));
+        let found = node
+            .downcast_ref::<UnnestExec>()
+            .and_then(|unnest| SetFunctions::of(unnest, node.schema()));
         let Some((functions, input)) = found else { return Ok(Transformed::no(node)) };
         let functions = Arc::new(functions);
         let flat_map: FlatMap = Arc::new(move || {

@@ -6,7 +6,9 @@ use super::state::SourceRow;
 use super::table::LazyTable;
 use datafusion::catalog::TableProvider;
 use eddyline_env::clock;
-use eddyline_protocol::cdc::{CdcLogStatus, CdcTablePhase, CdcTableStatus, LOG_SPLIT, SNAPSHOT_REQUEST, table_split};
+use eddyline_protocol::cdc::{
+    CdcLogStatus, CdcTablePhase, CdcTableStatus, LOG_SPLIT, SNAPSHOT_REQUEST, table_split,
+};
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, JobStatus, Relation};
 use eddyline_types::ObjectId;
@@ -44,12 +46,16 @@ fn option<'a>(relation: &'a Relation, name: &str) -> Option<&'a str> {
 /// What the reader of a source reports.
 pub fn cdc_source_row(catalog: &Catalog, splits: &[SourceRow], source: &Relation) -> CdcSourceRow {
     let split = splits.iter().find(|split| split.source == source.id && split.split == LOG_SPLIT);
-    let mut log: CdcLogStatus = split.and_then(|split| serde_json::from_str(split.end.as_ref()?).ok()).unwrap_or_default();
+    let mut log: CdcLogStatus =
+        split.and_then(|split| serde_json::from_str(split.end.as_ref()?).ok()).unwrap_or_default();
     if log.measured_ms > 0 {
-        log.lag_seconds += (clock::unix_millis().saturating_sub(log.measured_ms) as f64 / 1e3 - REPORT_SECONDS).max(0.0);
+        log.lag_seconds += (clock::unix_millis().saturating_sub(log.measured_ms) as f64 / 1e3
+            - REPORT_SECONDS)
+            .max(0.0);
     }
     let position = split.map(|split| split.offset.clone()).filter(|position| !position.is_empty());
-    let (quarantined, outage) = (quarantine(catalog, source.id), split.and_then(|split| split.outage.clone()));
+    let (quarantined, outage) =
+        (quarantine(catalog, source.id), split.and_then(|split| split.outage.clone()));
     let states = [
         (quarantined.is_some(), "quarantined"),
         (log.is_lost, "lost"),
@@ -57,24 +63,36 @@ pub fn cdc_source_row(catalog: &Catalog, splits: &[SourceRow], source: &Relation
         (super::eddy::is_paused(source), "paused"),
         (position.is_none(), "starting"),
     ];
-    let status = states.into_iter().find(|(holds, _)| *holds).map_or("streaming", |(_, status)| status);
+    let status =
+        states.into_iter().find(|(holds, _)| *holds).map_or("streaming", |(_, status)| status);
     CdcSourceRow { status, position, log, error: quarantined.or(outage) }
 }
 
 /// What it reports of a table. A table that it has not taken up, or whose RESNAPSHOT it has not seen, waits for its snapshot.
 pub fn table_status(catalog: &Catalog, splits: &[SourceRow], table: &Relation) -> CdcTableStatus {
     let name = table_split(table.id);
-    let reported =
-        splits.iter().find(|split| split.split == name).and_then(|split| serde_json::from_str::<CdcTableStatus>(&split.offset).ok());
+    let reported = splits
+        .iter()
+        .find(|split| split.split == name)
+        .and_then(|split| serde_json::from_str::<CdcTableStatus>(&split.offset).ok());
     let status = reported.unwrap_or_default();
-    let source = table.cdc_source().and_then(|id| catalog.relations.get(&id)).map(|source| cdc_source_row(catalog, splits, source));
-    let lost = source.filter(|source| source.status == "lost" && status.phase != CdcTablePhase::Snapshot).and_then(|source| source.error);
+    let source = table
+        .cdc_source()
+        .and_then(|id| catalog.relations.get(&id))
+        .map(|source| cdc_source_row(catalog, splits, source));
+    let lost = source
+        .filter(|source| source.status == "lost" && status.phase != CdcTablePhase::Snapshot)
+        .and_then(|source| source.error);
     match (quarantine(catalog, table.id), lost) {
-        (Some(reason), _) => CdcTableStatus { phase: CdcTablePhase::Stale, message: Some(reason), ..status },
+        (Some(reason), _) => {
+            CdcTableStatus { phase: CdcTablePhase::Stale, message: Some(reason), ..status }
+        }
         _ if status.request != option(table, SNAPSHOT_REQUEST).unwrap_or_default() => {
             CdcTableStatus { source_table: status.source_table, ..CdcTableStatus::default() }
         }
-        (None, Some(reason)) => CdcTableStatus { phase: CdcTablePhase::Stale, message: Some(reason), ..status },
+        (None, Some(reason)) => {
+            CdcTableStatus { phase: CdcTablePhase::Stale, message: Some(reason), ..status }
+        }
         (None, None) => status,
     }
 }
@@ -94,7 +112,9 @@ pub(super) fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 retained_bytes: row.log.retained_bytes,
                 slot: option(source, "slot.name").map(Into::into),
                 publication: option(source, "publication.name").map(Into::into),
-                last_error: ctx.failure(&catalog, source.id, row.error.or(row.log.import_error).as_deref()).map(Into::into),
+                last_error: ctx
+                    .failure(&catalog, source.id, row.error.or(row.log.import_error).as_deref())
+                    .map(Into::into),
             });
         }
     })
@@ -103,11 +123,17 @@ pub(super) fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
 pub(super) fn tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::of_rows(move |rows| {
         let (catalog, splits) = (ctx.view.catalog(), ctx.system.sources());
-        for (table, source) in catalog.relations.values().filter_map(|table| Some((table, catalog.relations.get(&table.cdc_source()?)?))) {
+        for (table, source) in catalog
+            .relations
+            .values()
+            .filter_map(|table| Some((table, catalog.relations.get(&table.cdc_source()?)?)))
+        {
             let mut status = table_status(&catalog, &splits, table);
             let phase = match status.phase {
                 CdcTablePhase::Snapshot => "snapshot",
-                CdcTablePhase::Streaming if catalog.faults.get(&table.id) == Some(&RelationFault::Degraded) => {
+                CdcTablePhase::Streaming
+                    if catalog.faults.get(&table.id) == Some(&RelationFault::Degraded) =>
+                {
                     status.message = Some(DEGRADED.to_owned());
                     "degraded"
                 }

@@ -5,17 +5,27 @@ use eddyline_types::SqlType;
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::value_text::TextColumn;
 
-const KEYWORDS: [&str; 6] = ["CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP", "LOCALTIME", "LOCALTIMESTAMP", "CURRENT_USER"];
+const KEYWORDS: [&str; 6] = [
+    "CURRENT_DATE",
+    "CURRENT_TIME",
+    "CURRENT_TIMESTAMP",
+    "LOCALTIME",
+    "LOCALTIMESTAMP",
+    "CURRENT_USER",
+];
 
 /// `None` for NULL, and for an identity column.
 pub(super) fn printed(column: &ColumnDef) -> Option<String> {
-    let written = column.default.as_deref().filter(|text| column.identity.is_none() && *text != "NULL")?;
+    let written =
+        column.default.as_deref().filter(|text| column.identity.is_none() && *text != "NULL")?;
     let (name, arguments) = written.split_once('(').unwrap_or((written, ")"));
     let is_call = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
         && arguments.trim_start_matches(|c: char| c.is_ascii_digit()) == ")";
     Some(match string(written, column).or_else(|| number(written)) {
         Some(constant) => constant,
-        None if is_call && KEYWORDS.contains(&name.to_uppercase().as_str()) => written.to_uppercase(),
+        None if is_call && KEYWORDS.contains(&name.to_uppercase().as_str()) => {
+            written.to_uppercase()
+        }
         None if is_call => written.to_lowercase(),
         None => written.to_owned(),
     })
@@ -34,7 +44,8 @@ fn number(written: &str) -> Option<String> {
 fn string(written: &str, column: &ColumnDef) -> Option<String> {
     let of = column.sql_type().unmodified();
     let (quoted, rest) = written.strip_prefix('\'')?.rsplit_once('\'')?;
-    let is_own_type = rest.is_empty() || !rest.contains('(') && SqlType::named(rest.strip_prefix("::")?)? == of;
+    let is_own_type =
+        rest.is_empty() || !rest.contains('(') && SqlType::named(rest.strip_prefix("::")?)? == of;
     if !is_own_type || quoted.replace("''", "").contains('\'') {
         return None;
     }
@@ -42,9 +53,15 @@ fn string(written: &str, column: &ColumnDef) -> Option<String> {
     let value = match of.element() {
         SqlType::Map(_) | SqlType::Composite(None, _) => return None,
         // Their text has digits, white space or a local time that a value would lose.
-        SqlType::Numeric(_) | SqlType::Json | SqlType::Timestamptz(_) | SqlType::Composite(..) => text,
-        _ => parse_column(&column.data_type, &[Some(&text)]).map_or(text, |value| TextColumn::new(value.as_ref()).text(0)),
+        SqlType::Numeric(_) | SqlType::Json | SqlType::Timestamptz(_) | SqlType::Composite(..) => {
+            text
+        }
+        _ => parse_column(&column.data_type, &[Some(&text)])
+            .map_or(text, |value| TextColumn::new(value.as_ref()).text(0)),
     };
     // PostgreSQL reads only an interval with its modifier.
-    Some(if matches!(of, SqlType::Interval(_)) && rest.is_empty() { column.sql_type() } else { of }.constant(&value))
+    Some(
+        if matches!(of, SqlType::Interval(_)) && rest.is_empty() { column.sql_type() } else { of }
+            .constant(&value),
+    )
 }

@@ -33,7 +33,9 @@ impl DefinitionLookup<'_> {
     }
 
     fn relation(&self, at: usize) -> Option<&Relation> {
-        let id = self.number(at).or_else(|| super::functions::class_of(self.catalog, &string(self.arguments.get(at))?, self.path));
+        let id = self.number(at).or_else(|| {
+            super::functions::class_of(self.catalog, &string(self.arguments.get(at))?, self.path)
+        });
         postgres::relation_of(self.catalog, id?).map(AsRef::as_ref)
     }
 
@@ -54,26 +56,41 @@ impl DefinitionLookup<'_> {
 
     /// The whole definition, or one column's.
     fn index(&self) -> Option<String> {
-        let shown = keys::index_of(self.catalog, self.number(0)?)?.deparsed(self.catalog, self.deparse, self.is_true(2));
+        let shown = keys::index_of(self.catalog, self.number(0)?)?.deparsed(
+            self.catalog,
+            self.deparse,
+            self.is_true(2),
+        );
         let sql = match self.number(1).unwrap_or(0) {
             0 => shown.definition(),
-            column => shown.parts().get(column as usize - 1).map(|part| part.sql(shown.table)).unwrap_or_default(),
+            column => shown
+                .parts()
+                .get(column as usize - 1)
+                .map(|part| part.sql(shown.table))
+                .unwrap_or_default(),
         };
         Some(self.qualified(&sql, Some(shown.table)))
     }
 
     fn constraint(&self) -> Option<String> {
         let oid = self.number(0)?;
-        let print = |check: &eddyline_protocol::constraint::CheckConstraint, of: &Relation| match (self.deparse)(
-            &check.condition.sql,
-            self.catalog,
-            of,
-            self.is_true(1),
-        ) {
-            Some(condition) => format!("CHECK ({condition}){}", if check.is_unvalidated { " NOT VALID" } else { "" }),
-            None => check.definition(self.is_true(1)),
-        };
-        if let Some((_, domain, check)) = super::domains::checks(self.catalog).find(|(own, ..)| *own == oid) {
+        let print =
+            |check: &eddyline_protocol::constraint::CheckConstraint, of: &Relation| match (self
+                .deparse)(
+                &check.condition.sql,
+                self.catalog,
+                of,
+                self.is_true(1),
+            ) {
+                Some(condition) => format!(
+                    "CHECK ({condition}){}",
+                    if check.is_unvalidated { " NOT VALID" } else { "" }
+                ),
+                None => check.definition(self.is_true(1)),
+            };
+        if let Some((_, domain, check)) =
+            super::domains::checks(self.catalog).find(|(own, ..)| *own == oid)
+        {
             return Some(self.qualified(&print(check, domain), Some(domain)));
         }
         let shown = keys::all_constraints(self.catalog).find(|shown| shown.oid == oid)?;
@@ -82,27 +99,43 @@ impl DefinitionLookup<'_> {
 
     fn class_name(&self) -> Option<String> {
         let oid = self.number(0)?;
-        Some(postgres::name_of(self.catalog, oid, self.path).unwrap_or_else(|| if oid == 0 { "-".into() } else { oid.to_string() }))
+        Some(
+            postgres::name_of(self.catalog, oid, self.path)
+                .unwrap_or_else(|| if oid == 0 { "-".into() } else { oid.to_string() }),
+        )
     }
 
     fn description(&self) -> Option<String> {
         let oid = self.number(0)?;
-        let of_constraint = || keys::all_constraints(self.catalog).find(|shown| shown.oid == oid)?.comment(self.catalog);
+        let of_constraint = || {
+            keys::all_constraints(self.catalog)
+                .find(|shown| shown.oid == oid)?
+                .comment(self.catalog)
+        };
         match string(self.arguments.get(1)).as_deref() {
             Some("pg_constraint") => of_constraint().cloned(),
-            _ => self.catalog.comments.get(&(postgres::relation_of(self.catalog, oid)?.id, None)).cloned(),
+            _ => self
+                .catalog
+                .comments
+                .get(&(postgres::relation_of(self.catalog, oid)?.id, None))
+                .cloned(),
         }
     }
 
     fn column_description(&self) -> Option<String> {
         let relation = self.relation(0)?;
         let column = self.number(1)?.checked_sub(1).and_then(|at| usize::try_from(at).ok());
-        let column = column.map_or(Some(None), |at| postgres::shown(relation).nth(at).map(|(_, column)| Some(column.name.clone())))?;
+        let column = column.map_or(Some(None), |at| {
+            postgres::shown(relation).nth(at).map(|(_, column)| Some(column.name.clone()))
+        })?;
         self.catalog.comments.get(&(relation.id, column)).cloned()
     }
 }
 
-pub(super) fn functions(facts: &SessionFunctionContext<'_>, ctx: &SystemTableContext) -> Vec<ScalarUDF> {
+pub(super) fn functions(
+    facts: &SessionFunctionContext<'_>,
+    ctx: &SystemTableContext,
+) -> Vec<ScalarUDF> {
     type Answer = fn(&DefinitionLookup<'_>) -> Option<ScalarValue>;
     let texts: [(&str, Answer); 8] = [
         ("pg_get_viewdef", |call| call.view().map(text)),
@@ -112,20 +145,36 @@ pub(super) fn functions(facts: &SessionFunctionContext<'_>, ctx: &SystemTableCon
         ("eddy_regclass", |call| call.class_name().map(text)),
         ("obj_description", |call| call.description().map(text)),
         ("col_description", |call| call.column_description().map(text)),
-        ("eddy_type_name", |call| super::types::name(call.catalog, call.number(0)?, call.number(1), call.path).map(text)),
+        ("eddy_type_name", |call| {
+            super::types::name(call.catalog, call.number(0)?, call.number(1), call.path).map(text)
+        }),
     ];
     let function = |name: &str, data_type: DataType, answer: Answer| {
         let (view, path, qualify) = (ctx.view.clone(), facts.search_path.to_vec(), facts.qualify);
         let deparse = ctx.deparse;
         fallible(name, data_type, move |arguments| {
-            Ok(answer(&DefinitionLookup { catalog: &view.catalog(), path: &path, qualify, deparse, arguments }))
+            Ok(answer(&DefinitionLookup {
+                catalog: &view.catalog(),
+                path: &path,
+                qualify,
+                deparse,
+                arguments,
+            }))
         })
     };
     let type_oid = function("to_regtype", DataType::Int32, |call| {
         super::types::oid(call.catalog, &string(call.arguments.first())?, call.path).map(int)
     });
     let is_visible = function("pg_type_is_visible", DataType::Boolean, |call| {
-        Some(super::types::with_oid(call.catalog, call.number(0)?).is_none_or(|of| call.path.contains(&of.schema_name)).into())
+        Some(
+            super::types::with_oid(call.catalog, call.number(0)?)
+                .is_none_or(|of| call.path.contains(&of.schema_name))
+                .into(),
+        )
     });
-    texts.into_iter().map(|(name, answer)| function(name, DataType::Utf8, answer)).chain([type_oid, is_visible]).collect()
+    texts
+        .into_iter()
+        .map(|(name, answer)| function(name, DataType::Utf8, answer))
+        .chain([type_oid, is_visible])
+        .collect()
 }

@@ -13,7 +13,11 @@ use eddyline_types::{Result, SqlType};
 fn category(of: &SqlType) -> &'static str {
     let builtin = || {
         let rows = builtin::rows("pg_type")?;
-        let row = rows["oid"].as_primitive::<UInt32Type>().values().iter().position(|oid| *oid == of.oid())?;
+        let row = rows["oid"]
+            .as_primitive::<UInt32Type>()
+            .values()
+            .iter()
+            .position(|oid| *oid == of.oid())?;
         Some(rows["typcategory"].as_string::<i32>().value(row))
     };
     match of {
@@ -45,9 +49,18 @@ pub(super) fn type_row(relation: &Relation) -> Vec<(&'static str, ScalarValue)> 
 }
 
 /// The CHECK constraints of all domains, with their OIDs.
-pub(super) fn checks(catalog: &Catalog) -> impl Iterator<Item = (i32, &Relation, &CheckConstraint)> {
-    let domains = catalog.relations.values().filter_map(|relation| Some((relation.as_ref(), relation.as_domain()?.0)));
-    domains.flat_map(|(relation, domain)| (first_rule_oid(relation)..).zip(&domain.checks).map(move |(oid, check)| (oid, relation, check)))
+pub(super) fn checks(
+    catalog: &Catalog,
+) -> impl Iterator<Item = (i32, &Relation, &CheckConstraint)> {
+    let domains = catalog
+        .relations
+        .values()
+        .filter_map(|relation| Some((relation.as_ref(), relation.as_domain()?.0)));
+    domains.flat_map(|(relation, domain)| {
+        (first_rule_oid(relation)..)
+            .zip(&domain.checks)
+            .map(move |(oid, check)| (oid, relation, check))
+    })
 }
 
 pub(super) fn constraints(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {

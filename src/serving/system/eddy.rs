@@ -1,8 +1,8 @@
 //! `eddy_catalog`: what runs, how far it is, which files it has, what failed.
 
 use super::eddy_rows::{
-    BarriersRow, FragmentsRow, FreshnessRow, JobsRow, NodesRow, OperatorsRow, SessionsRow, SettingsRow, ShardsRow, SinksRow, SourcesRow,
-    StateTablesRow,
+    BarriersRow, FragmentsRow, FreshnessRow, JobsRow, NodesRow, OperatorsRow, SessionsRow,
+    SettingsRow, ShardsRow, SinksRow, SourcesRow, StateTablesRow,
 };
 use super::row::TimestampValue;
 use super::state::ShardRow;
@@ -11,7 +11,9 @@ use super::{SystemTableContext, storage};
 use datafusion::catalog::TableProvider;
 use eddyline_env::clock;
 use eddyline_protocol::plan::{EdgeFrom, FragmentHead, Parallelism};
-use eddyline_protocol::{Catalog, FragmentGraph, Job, JobStatus, Relation, RelationKind, StoreVersion};
+use eddyline_protocol::{
+    Catalog, FragmentGraph, Job, JobStatus, Relation, RelationKind, StoreVersion,
+};
 use eddyline_types::{FragmentId, ShardId, TableId, VNODE_COUNT, vnode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,8 +42,12 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "errors" => super::errors::table(ctx),
         "barriers" => barriers(ctx),
         "sst_files" => storage::sst_files(ctx),
-        "compactions" => LazyTable::of_fetched_rows(move || storage::compactions(ctx.system.clone())),
-        "object_store" => LazyTable::of_fetched_rows(move || storage::object_store(ctx.system.clone())),
+        "compactions" => {
+            LazyTable::of_fetched_rows(move || storage::compactions(ctx.system.clone()))
+        }
+        "object_store" => {
+            LazyTable::of_fetched_rows(move || storage::object_store(ctx.system.clone()))
+        }
         "backups" => LazyTable::of_fetched_rows(move || storage::backups(ctx.system.clone())),
         "nodes" => nodes(ctx),
         "sessions" => sessions(ctx),
@@ -50,8 +56,18 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "tokens" => super::privileges::tokens(ctx),
         _ => return None,
     };
-    let is_live =
-        matches!(name, "health" | "jobs" | "shards" | "operators" | "sources" | "sinks" | "cdc_sources" | "cdc_tables" | "watermarks");
+    let is_live = matches!(
+        name,
+        "health"
+            | "jobs"
+            | "shards"
+            | "operators"
+            | "sources"
+            | "sinks"
+            | "cdc_sources"
+            | "cdc_tables"
+            | "watermarks"
+    );
     Some(if is_live { Arc::new(LiveTable { table, system }) } else { table })
 }
 
@@ -69,17 +85,28 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
         let (stats, domains) = (ctx.system.job_stats(), ctx.system.domains());
         let sources = ctx.system.sources();
         let replacements = ctx.view.replacements();
-        let published = catalog.jobs.values().map(|job| (catalog.relations.get(&job.id.into()), job));
-        for (relation, job) in published.chain(replacements.iter().map(|(relation, job)| (Some(relation), job))) {
+        let published =
+            catalog.jobs.values().map(|job| (catalog.relations.get(&job.id.into()), job));
+        for (relation, job) in
+            published.chain(replacements.iter().map(|(relation, job)| (Some(relation), job)))
+        {
             let job_stats = stats.get(&job.id);
             let domain = domains.iter().find(|d| d.jobs.contains(&job.id));
             let fault = catalog.upstream_faults(&[job.id.into()]).pop();
             let (state, reason) = match (status(&job.status), domain) {
                 // It is to run and does not, or what it does cannot be made durable.
-                (("running", None), Some(d)) if d.phase != "running" => (d.phase.as_str(), d.last_error_for(&catalog, &ctx.user)),
+                (("running", None), Some(d)) if d.phase != "running" => {
+                    (d.phase.as_str(), d.last_error_for(&catalog, &ctx.user))
+                }
                 (("running", None), _) => {
-                    let of_source = sources.iter().filter(|s| s.job == job.id).find_map(|s| s.outage.as_deref());
-                    ("running", of_source.or_else(|| job_stats?.outage.as_deref()).or(fault.as_deref()))
+                    let of_source = sources
+                        .iter()
+                        .filter(|s| s.job == job.id)
+                        .find_map(|s| s.outage.as_deref());
+                    (
+                        "running",
+                        of_source.or_else(|| job_stats?.outage.as_deref()).or(fault.as_deref()),
+                    )
                 }
                 (told, _) => told,
             };
@@ -89,7 +116,8 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 name: relation.map(|r| r.name.clone()),
                 kind: relation.map(|r| r.kind.name()).map(Into::into),
                 status: state.into(),
-                progress: (job.status == JobStatus::Creating).then(|| progress(job, job_stats, &ctx.system.version())),
+                progress: (job.status == JobStatus::Creating)
+                    .then(|| progress(job, job_stats, &ctx.system.version())),
                 domain: domain.map(|d| d.id.0 as i32),
                 parallelism: job.parallelism as i32,
                 shards: job_stats.map(|f| f.shards as i32),
@@ -105,15 +133,26 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
 }
 
 /// How much of its upstream tables a job has read that is being created.
-fn progress(job: &Job, stats: Option<&eddyline_protocol::control::JobStats>, version: &StoreVersion) -> String {
+fn progress(
+    job: &Job,
+    stats: Option<&eddyline_protocol::control::JobStats>,
+    version: &StoreVersion,
+) -> String {
     let (read, backfill) = stats.map(|stats| (stats.rows_in, stats.backfill)).unwrap_or_default();
-    let is_read =
-        |table: &TableId| job.graph.fragments.iter().any(|f| matches!(&f.head, FragmentHead::Backfill { table: t, .. } if t == table));
-    let all: u64 = version.stored_rows().filter(|(table, _)| is_read(table)).map(|(_, rows)| rows).sum();
+    let is_read = |table: &TableId| {
+        job.graph
+            .fragments
+            .iter()
+            .any(|f| matches!(&f.head, FragmentHead::Backfill { table: t, .. } if t == table))
+    };
+    let all: u64 =
+        version.stored_rows().filter(|(table, _)| is_read(table)).map(|(_, rows)| rows).sum();
     // The scans' positions survive a restart. A table on one vnode has only the row count, which includes concurrent changes.
     let percent = match backfill.progress {
         0 => (100 * read).checked_div(all),
-        progress => (100 * progress).checked_div(backfill.scans * eddyline_protocol::backfill::COMPLETE),
+        progress => {
+            (100 * progress).checked_div(backfill.scans * eddyline_protocol::backfill::COMPLETE)
+        }
     };
     let mut parts = vec![format!("{read} rows")];
     parts.extend(percent.map(|percent| format!("{} %", percent.min(99))));
@@ -123,7 +162,12 @@ fn progress(job: &Job, stats: Option<&eddyline_protocol::control::JobStats>, ver
 }
 
 /// How many shards a fragment has.
-fn shard_count(job: &Job, graph: &FragmentGraph, catalog: &Catalog, parallelism: Parallelism) -> u32 {
+fn shard_count(
+    job: &Job,
+    graph: &FragmentGraph,
+    catalog: &Catalog,
+    parallelism: Parallelism,
+) -> u32 {
     match parallelism {
         Parallelism::Single => 1,
         Parallelism::Default => job.parallelism.max(1),
@@ -131,7 +175,9 @@ fn shard_count(job: &Job, graph: &FragmentGraph, catalog: &Catalog, parallelism:
             let from = graph.edges.iter().find(|e| e.id == edge).map(|e| e.from);
             match from {
                 Some(EdgeFrom::Fragment(id)) => fragment_shards(catalog, id),
-                Some(EdgeFrom::Relation(relation)) => catalog.output_of(relation).map_or(1, |id| fragment_shards(catalog, id)),
+                Some(EdgeFrom::Relation(relation)) => {
+                    catalog.output_of(relation).map_or(1, |id| fragment_shards(catalog, id))
+                }
                 None => 1,
             }
         }
@@ -139,7 +185,10 @@ fn shard_count(job: &Job, graph: &FragmentGraph, catalog: &Catalog, parallelism:
 }
 
 fn fragment_shards(catalog: &Catalog, id: FragmentId) -> u32 {
-    let found = catalog.jobs.values().find_map(|j| j.graph.fragments.iter().find(|f| f.id == id).map(|f| (j, f)));
+    let found = catalog
+        .jobs
+        .values()
+        .find_map(|j| j.graph.fragments.iter().find(|f| f.id == id).map(|f| (j, f)));
     found.map_or(1, |(job, fragment)| shard_count(job, &job.graph, catalog, fragment.parallelism))
 }
 
@@ -148,8 +197,9 @@ fn fragments(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
         let catalog = ctx.view.catalog();
         for job in catalog.jobs.values() {
             for fragment in &job.graph.fragments {
-                let operators: Vec<&str> =
-                    std::iter::once(fragment.head.name()).chain(fragment.chain.iter().map(|n| n.kind.name())).collect();
+                let operators: Vec<&str> = std::iter::once(fragment.head.name())
+                    .chain(fragment.chain.iter().map(|n| n.kind.name()))
+                    .collect();
                 let inputs: Vec<String> = job
                     .graph
                     .edges
@@ -175,14 +225,19 @@ fn fragments(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
 fn shards(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::of_rows(move |rows| {
         let catalog = ctx.view.catalog();
-        let running: BTreeMap<ShardId, ShardRow> = ctx.system.shards().into_iter().map(|s| (s.shard, s)).collect();
+        let running: BTreeMap<ShardId, ShardRow> =
+            ctx.system.shards().into_iter().map(|s| (s.shard, s)).collect();
         let nodes = ctx.system.nodes();
         let only = nodes.first().filter(|_| nodes.len() == 1).map(|n| n.id);
         for job in catalog.jobs.values() {
             for fragment in &job.graph.fragments {
                 let count = shard_count(job, &job.graph, &catalog, fragment.parallelism);
                 for index in 0..count.min(VNODE_COUNT as u32) {
-                    let range = if fragment.parallelism == Parallelism::Single { 0..1 } else { vnode::range_of_shard(index, count) };
+                    let range = if fragment.parallelism == Parallelism::Single {
+                        0..1
+                    } else {
+                        vnode::range_of_shard(index, count)
+                    };
                     let stats = running.get(&ShardId { fragment: fragment.id, index });
                     let job_stats = |of: fn(&ShardRow) -> u64| stats.map(of);
                     rows.push(ShardsRow {
@@ -232,14 +287,22 @@ fn running_or_paused(relation: &Relation) -> &'static str {
 }
 
 pub(crate) fn is_paused(relation: &Relation) -> bool {
-    let has = |name: &str, value: &str| relation.spec.as_ref().and_then(|spec| spec.options.get(name)).is_some_and(|own| own == value);
+    let has = |name: &str, value: &str| {
+        relation
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.options.get(name))
+            .is_some_and(|own| own == value)
+    };
     has("paused", "true") || has("source_rate_limit", "0") || has("sink_rate_limit", "0")
 }
 
 fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::of_rows(move |rows| {
         let (catalog, running) = (ctx.view.catalog(), ctx.system.sources());
-        for relation in catalog.relations.values().filter(|r| r.kind != RelationKind::Sink && r.spec.is_some()) {
+        for relation in
+            catalog.relations.values().filter(|r| r.kind != RelationKind::Sink && r.spec.is_some())
+        {
             let unread = SourcesRow {
                 id: relation.id.0 as i32,
                 schema: relation.schema_name.clone(),
@@ -252,7 +315,10 @@ fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
             rows.extend(splits.peek().is_none().then(|| unread.clone()));
             for split in splits {
                 let reader = catalog.relations.get(&split.job.into()).map(|r| r.name.clone());
-                let numbers = (split.offset.parse::<u64>().ok(), split.end.as_ref().and_then(|e| e.parse::<u64>().ok()));
+                let numbers = (
+                    split.offset.parse::<u64>().ok(),
+                    split.end.as_ref().and_then(|e| e.parse::<u64>().ok()),
+                );
                 // File names and snapshot keys are values of the source.
                 let is_visible = catalog.may_see_inputs(&ctx.user, relation.id);
                 let is_split = !split.split.is_empty() && is_visible;
@@ -263,8 +329,17 @@ fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                     position: is_split.then(|| split.offset.clone()),
                     end_position: split.end.clone().filter(|_| is_visible),
                     lag: numbers.0.zip(numbers.1).map(|(at, end)| end.saturating_sub(at)),
-                    status: Some(if split.outage.is_some() { "retrying" } else { running_or_paused(relation) }.into()),
-                    last_error: ctx.failure(&catalog, relation.id, split.outage.as_deref()).map(Into::into),
+                    status: Some(
+                        if split.outage.is_some() {
+                            "retrying"
+                        } else {
+                            running_or_paused(relation)
+                        }
+                        .into(),
+                    ),
+                    last_error: ctx
+                        .failure(&catalog, relation.id, split.outage.as_deref())
+                        .map(Into::into),
                     ..unread.clone()
                 });
             }
@@ -294,7 +369,9 @@ fn sinks(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 delivered: sink.map(|s| s.delivered),
                 backlog: sink.map(|s| s.backlog),
                 caught_up_at: TimestampValue::of_millis(sink.map_or(0, |s| s.caught_up_ms)),
-                last_error: ctx.failure(&catalog, relation.id, sink.and_then(|s| s.error.as_deref())).map(Into::into),
+                last_error: ctx
+                    .failure(&catalog, relation.id, sink.and_then(|s| s.error.as_deref()))
+                    .map(Into::into),
             });
         }
     })
@@ -331,8 +408,11 @@ fn state_tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
 
 fn freshness(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::of_rows(move |rows| {
-        let (catalog, frontiers, domains) = (ctx.view.catalog(), ctx.view.frontiers(), ctx.system.domains());
-        for (job, frontier) in frontiers.jobs.iter().filter(|(job, _)| catalog.relations.contains_key(&(**job).into())) {
+        let (catalog, frontiers, domains) =
+            (ctx.view.catalog(), ctx.view.frontiers(), ctx.system.domains());
+        for (job, frontier) in
+            frontiers.jobs.iter().filter(|(job, _)| catalog.relations.contains_key(&(**job).into()))
+        {
             let domain = domains.iter().find(|d| d.jobs.contains(job) && d.phase == "running");
             let name = catalog.relations.get(&(*job).into()).map(|r| r.name.clone());
             rows.push(FreshnessRow {
@@ -342,7 +422,10 @@ fn freshness(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 durable_epoch: frontier.committed.0,
                 visible_time: TimestampValue::of_millis(frontier.collected.millis()),
                 durable_time: TimestampValue::of_millis(frontier.committed.millis()),
-                behind_ms: frontier.behind_ms(domain.map(|d| *d.skipped.get(job).unwrap_or(&d.epoch)), clock::unix_millis()),
+                behind_ms: frontier.behind_ms(
+                    domain.map(|d| *d.skipped.get(job).unwrap_or(&d.epoch)),
+                    clock::unix_millis(),
+                ),
                 rollbacks: u64::from(frontier.generation as u32),
             });
         }

@@ -57,14 +57,31 @@ impl TableProvider for ErrorsTable {
         let read = |job: &Job| {
             let frontier = before.jobs.get(&JobId(job.id.0)).copied().unwrap_or_default();
             // A commit may have come between the frontiers and the snapshot.
-            let epoch = frontier.collected.max(frontier.committed).max(snapshot.committed(job.graph.errors_table));
-            JobErrors { table: job.graph.errors_table, epoch, shows_values: catalog.may_see_inputs(&self.ctx.user, job.id.into()) }
+            let epoch = frontier
+                .collected
+                .max(frontier.committed)
+                .max(snapshot.committed(job.graph.errors_table));
+            JobErrors {
+                table: job.graph.errors_table,
+                epoch,
+                shows_values: catalog.may_see_inputs(&self.ctx.user, job.id.into()),
+            }
         };
-        let own = catalog.jobs.values().filter(|job| catalog.owns(&self.ctx.user, &PrivilegeObject::Relation(job.id.into())));
+        let own = catalog
+            .jobs
+            .values()
+            .filter(|job| catalog.owns(&self.ctx.user, &PrivilegeObject::Relation(job.id.into())));
         // A job that has passed no barrier has no records, and the store may not know its tables yet.
         let tables = own.map(|job| read(job)).filter(|errors| errors.epoch > Epoch::ZERO).collect();
         let part = ErrorsPart { snapshot, tables, limit, schema: errors_schema() };
-        Ok(Arc::new(StreamingTableExec::try_new(errors_schema(), vec![Arc::new(part)], projection, None, false, limit)?))
+        Ok(Arc::new(StreamingTableExec::try_new(
+            errors_schema(),
+            vec![Arc::new(part)],
+            projection,
+            None,
+            false,
+            limit,
+        )?))
     }
 }
 
@@ -97,11 +114,17 @@ impl PartitionStream for ErrorsPart {
         let (snapshot, limit, schema) = (self.snapshot.clone(), self.limit, self.schema.clone());
         let rows = futures::stream::iter(self.tables.clone())
             .flat_map(move |job| {
-                snapshot.scan(job.table, job.epoch, ScanOptions { limit, ..Default::default() }).map(move |batch| (job, batch))
+                snapshot
+                    .scan(job.table, job.epoch, ScanOptions { limit, ..Default::default() })
+                    .map(move |batch| (job, batch))
             })
             .map(move |(job, batch)| {
                 let batch = batch.map_err(into_datafusion)?;
-                let columns = if job.shows_values { batch.columns().to_vec() } else { without_values(&schema, &batch) };
+                let columns = if job.shows_values {
+                    batch.columns().to_vec()
+                } else {
+                    without_values(&schema, &batch)
+                };
                 Ok(RecordBatch::try_new(schema.clone(), columns)?)
             });
         Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), rows.boxed()))
@@ -113,7 +136,9 @@ fn without_values(schema: &SchemaRef, records: &RecordBatch) -> Vec<ArrayRef> {
     let count = records.num_rows();
     let column = |(field, values): (&arrow::datatypes::FieldRef, &ArrayRef)| -> ArrayRef {
         match field.name().as_str() {
-            "time" | "epoch" | "job" | "operator" | "kind" | "expression" | "sqlstate" => values.clone(),
+            "time" | "epoch" | "job" | "operator" | "kind" | "expression" | "sqlstate" => {
+                values.clone()
+            }
             "id" => Arc::new(Int64Array::from(vec![0; count])),
             "message" => Arc::new(StringArray::from(vec![HIDDEN; count])),
             _ => new_null_array(field.data_type(), count),

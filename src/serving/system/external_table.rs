@@ -8,7 +8,9 @@ use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::Result as PlanResult;
 use datafusion::datasource::{TableType, provider_as_source};
-use datafusion::logical_expr::{BinaryExpr, Expr, Operator, TableProviderFilterPushDown, TableSource};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, Operator, TableProviderFilterPushDown, TableSource,
+};
 use datafusion::physical_plan::ExecutionPlan;
 use eddyline_env::clock::StatementTime;
 use eddyline_protocol::connector::scan::{ExternalScan, PruningFilter};
@@ -17,7 +19,9 @@ use futures::stream::BoxStream;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
-type OpenScan = Arc<dyn Fn(ExternalScan, StatementTime) -> BoxStream<'static, Result<RecordBatch>> + Send + Sync>;
+type OpenScan = Arc<
+    dyn Fn(ExternalScan, StatementTime) -> BoxStream<'static, Result<RecordBatch>> + Send + Sync,
+>;
 
 /// Deeper conditions prune nothing.
 const MAX_DEPTH: usize = 64;
@@ -45,7 +49,11 @@ impl ExternalTable {
 
     fn comparison(&self, column: &Expr, op: Operator, value: &Expr) -> Option<PruningFilter> {
         let column = self.column(column)?;
-        let value = value.as_literal().filter(|value| value.data_type() == *self.schema.field(column).data_type())?.to_array().ok()?;
+        let value = value
+            .as_literal()
+            .filter(|value| value.data_type() == *self.schema.field(column).data_type())?
+            .to_array()
+            .ok()?;
         let (low, high) = match op {
             Operator::Eq => (Included(value.clone()), Included(value)),
             Operator::Lt => (Unbounded, Excluded(value)),
@@ -64,16 +72,26 @@ impl ExternalTable {
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => {
                 PruningFilter::All(part(left).into_iter().chain(part(right)).collect())
             }
-            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => PruningFilter::Any(vec![part(left)?, part(right)?]),
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
+                PruningFilter::Any(vec![part(left)?, part(right)?])
+            }
             Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
-                self.comparison(left, *op, right).or_else(|| self.comparison(right, op.swap()?, left))?
+                self.comparison(left, *op, right)
+                    .or_else(|| self.comparison(right, op.swap()?, left))?
             }
-            Expr::InList(of) if !of.negated => {
-                PruningFilter::Any(of.list.iter().map(|value| self.comparison(&of.expr, Operator::Eq, value)).collect::<Option<_>>()?)
-            }
+            Expr::InList(of) if !of.negated => PruningFilter::Any(
+                of.list
+                    .iter()
+                    .map(|value| self.comparison(&of.expr, Operator::Eq, value))
+                    .collect::<Option<_>>()?,
+            ),
             Expr::IsNull(value) => PruningFilter::IsNull(self.column(value)?),
-            Expr::IsNotNull(value) => PruningFilter::Range(self.column(value)?, Unbounded, Unbounded),
-            Expr::Not(value) => self.comparison(value, Operator::Eq, &datafusion::logical_expr::lit(false))?,
+            Expr::IsNotNull(value) => {
+                PruningFilter::Range(self.column(value)?, Unbounded, Unbounded)
+            }
+            Expr::Not(value) => {
+                self.comparison(value, Operator::Eq, &datafusion::logical_expr::lit(false))?
+            }
             value => self.comparison(value, Operator::Eq, &datafusion::logical_expr::lit(true))?,
         })
     }
@@ -89,9 +107,15 @@ impl TableProvider for ExternalTable {
         TableType::Base
     }
 
-    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> PlanResult<Vec<TableProviderFilterPushDown>> {
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> PlanResult<Vec<TableProviderFilterPushDown>> {
         use TableProviderFilterPushDown::{Inexact, Unsupported};
-        Ok(filters.iter().map(|condition| self.filter(condition, 0).map_or(Unsupported, |_| Inexact)).collect())
+        Ok(filters
+            .iter()
+            .map(|condition| self.filter(condition, 0).map_or(Unsupported, |_| Inexact))
+            .collect())
     }
 
     async fn scan(
@@ -101,13 +125,19 @@ impl TableProvider for ExternalTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> PlanResult<Arc<dyn ExecutionPlan>> {
-        let columns = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
+        let columns =
+            projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
         let schema = Arc::new(self.schema.project(&columns)?);
         let scan = ExternalScan {
             columns,
-            filter: PruningFilter::All(filters.iter().filter_map(|condition| self.filter(condition, 0)).collect()),
+            filter: PruningFilter::All(
+                filters.iter().filter_map(|condition| self.filter(condition, 0)).collect(),
+            ),
         };
         let (open, time) = (self.open.clone(), StatementTime::current());
-        stream_provider(schema, Box::new(move || open(scan.clone(), time))).map_err(into_datafusion)?.scan(state, None, &[], limit).await
+        stream_provider(schema, Box::new(move || open(scan.clone(), time)))
+            .map_err(into_datafusion)?
+            .scan(state, None, &[], limit)
+            .await
     }
 }

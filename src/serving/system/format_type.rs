@@ -14,16 +14,24 @@ pub(super) fn format_type(oid: i64, modifier: Option<i64>) -> String {
 
 fn builtin_name(oid: i64, modifier: Option<i64>) -> Option<String> {
     let types = builtin::rows("pg_type")?;
-    let row = types["oid"].as_primitive::<UInt32Type>().values().iter().position(|own| i64::from(*own) == oid)?;
+    let row = types["oid"]
+        .as_primitive::<UInt32Type>()
+        .values()
+        .iter()
+        .position(|own| i64::from(*own) == oid)?;
     let name = types["typname"].as_string::<i32>().value(row);
     match types["typelem"].as_primitive::<UInt32Type>().value(row) {
-        element if element != 0 && name.starts_with('_') => Some(builtin_name(element.into(), modifier)? + "[]"),
+        element if element != 0 && name.starts_with('_') => {
+            Some(builtin_name(element.into(), modifier)? + "[]")
+        }
         _ => Some(sql_name(name, modifier)),
     }
 }
 
 fn sql_name(name: &str, modifier: Option<i64>) -> String {
-    let declared = |offset: i64| modifier.filter(|modifier| *modifier >= offset).map(|modifier| modifier - offset);
+    let declared = |offset: i64| {
+        modifier.filter(|modifier| *modifier >= offset).map(|modifier| modifier - offset)
+    };
     let size = |offset: i64| declared(offset).map(|size| format!("({size})")).unwrap_or_default();
     match name {
         "bool" => "boolean".into(),
@@ -49,9 +57,12 @@ fn sql_name(name: &str, modifier: Option<i64>) -> String {
         "bit" => format!("bit{}", size(0)),
         "varbit" => format!("bit varying{}", size(0)),
         "time" | "timestamp" => format!("{name}{} without time zone", size(0)),
-        "timetz" | "timestamptz" => format!("{}{} with time zone", name.trim_end_matches("tz"), size(0)),
+        "timetz" | "timestamptz" => {
+            format!("{}{} with time zone", name.trim_end_matches("tz"), size(0))
+        }
         // The scale is a signed number of 11 bits.
-        "numeric" => declared(HEADER_BYTES).map_or(name.into(), |bits| format!("numeric({},{})", bits >> 16, bits << 53 >> 53)),
+        "numeric" => declared(HEADER_BYTES)
+            .map_or(name.into(), |bits| format!("numeric({},{})", bits >> 16, bits << 53 >> 53)),
         _ => name.into(),
     }
 }

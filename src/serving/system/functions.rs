@@ -6,7 +6,9 @@ use crate::sequences::SessionSequences;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::error::{DataFusionError, Result as DfResult};
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::Catalog;
 use eddyline_types::{Error, Result, SqlState};
@@ -59,27 +61,48 @@ impl ScalarUDFImpl for RowFunction {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> DfResult<ColumnarValue> {
-        let value = |row: &[ScalarValue]| match (self.row)(row).map_err(|e| DataFusionError::External(Box::new(e)))? {
+        let value = |row: &[ScalarValue]| match (self.row)(row)
+            .map_err(|e| DataFusionError::External(Box::new(e)))?
+        {
             Some(value) => value.cast_to(&self.data_type),
             None => ScalarValue::try_new_null(&self.data_type),
         };
-        if self.signature.volatility != Volatility::Volatile && args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_))) {
-            let row: Vec<ScalarValue> =
-                args.args.iter().filter_map(|a| if let ColumnarValue::Scalar(s) = a { Some(s.clone()) } else { None }).collect();
+        if self.signature.volatility != Volatility::Volatile
+            && args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_)))
+        {
+            let row: Vec<ScalarValue> = args
+                .args
+                .iter()
+                .filter_map(
+                    |a| if let ColumnarValue::Scalar(s) = a { Some(s.clone()) } else { None },
+                )
+                .collect();
             return Ok(ColumnarValue::Scalar(value(&row)?));
         }
-        let arrays: Vec<ArrayRef> = args.args.iter().map(|a| a.to_array(args.number_rows)).collect::<DfResult<_>>()?;
+        let arrays: Vec<ArrayRef> =
+            args.args.iter().map(|a| a.to_array(args.number_rows)).collect::<DfResult<_>>()?;
         let rows = (0..args.number_rows).map(|i| {
-            let row: Vec<ScalarValue> = arrays.iter().map(|a| ScalarValue::try_from_array(a, i)).collect::<DfResult<_>>()?;
+            let row: Vec<ScalarValue> = arrays
+                .iter()
+                .map(|a| ScalarValue::try_from_array(a, i))
+                .collect::<DfResult<_>>()?;
             value(&row)
         });
         let values = rows.collect::<DfResult<Vec<_>>>()?;
-        let array = if values.is_empty() { arrow::array::new_empty_array(&self.data_type) } else { ScalarValue::iter_to_array(values)? };
+        let array = if values.is_empty() {
+            arrow::array::new_empty_array(&self.data_type)
+        } else {
+            ScalarValue::iter_to_array(values)?
+        };
         Ok(ColumnarValue::Array(array))
     }
 }
 
-fn function(name: &str, data_type: DataType, row: impl Fn(&[ScalarValue]) -> Option<ScalarValue> + Send + Sync + 'static) -> ScalarUDF {
+fn function(
+    name: &str,
+    data_type: DataType,
+    row: impl Fn(&[ScalarValue]) -> Option<ScalarValue> + Send + Sync + 'static,
+) -> ScalarUDF {
     fallible(name, data_type, move |arguments| Ok(row(arguments)))
 }
 
@@ -100,9 +123,22 @@ pub fn volatile(
     of_rows(name, data_type, Volatility::Volatile, Arc::new(row))
 }
 
-fn of_rows(name: &str, data_type: DataType, volatility: Volatility, row: RowEvaluator) -> ScalarUDF {
-    let forms = vec![datafusion::logical_expr::TypeSignature::VariadicAny, datafusion::logical_expr::TypeSignature::Nullary];
-    ScalarUDF::new_from_impl(RowFunction { name: name.to_owned(), signature: Signature::one_of(forms, volatility), data_type, row })
+fn of_rows(
+    name: &str,
+    data_type: DataType,
+    volatility: Volatility,
+    row: RowEvaluator,
+) -> ScalarUDF {
+    let forms = vec![
+        datafusion::logical_expr::TypeSignature::VariadicAny,
+        datafusion::logical_expr::TypeSignature::Nullary,
+    ];
+    ScalarUDF::new_from_impl(RowFunction {
+        name: name.to_owned(),
+        signature: Signature::one_of(forms, volatility),
+        data_type,
+        row,
+    })
 }
 
 fn text(value: impl Into<String>) -> Option<ScalarValue> {
@@ -124,7 +160,9 @@ pub fn string(value: Option<&ScalarValue>) -> Option<String> {
 /// Arrow's casts do not know how a `numeric` is stored.
 fn converted(value: &ScalarValue, to: &DataType) -> Option<ArrayRef> {
     match value.data_type() {
-        eddyline_types::numeric::NUMERIC => eddyline_expr::assignment::assign(&value.to_array().ok()?, to).ok(),
+        eddyline_types::numeric::NUMERIC => {
+            eddyline_expr::assignment::assign(&value.to_array().ok()?, to).ok()
+        }
         _ => value.cast_to(to).ok()?.to_array().ok(),
     }
 }
@@ -134,9 +172,13 @@ pub(super) fn stateless() -> Vec<ScalarUDF> {
     let mut all = Vec::new();
     let version = format!("PostgreSQL {}.0-eddyline-{} on Linux", 15, env!("CARGO_PKG_VERSION"));
     all.push(function("version", DataType::Utf8, move |_| text(version.clone())));
-    for name in
-        ["shobj_description", "pg_get_triggerdef", "pg_get_function_sqlbody", "pg_get_partkeydef", "pg_get_statisticsobjdef_columns"]
-    {
+    for name in [
+        "shobj_description",
+        "pg_get_triggerdef",
+        "pg_get_function_sqlbody",
+        "pg_get_partkeydef",
+        "pg_get_statisticsobjdef_columns",
+    ] {
         all.push(function(name, DataType::Utf8, |_| None));
     }
     for name in ["pg_get_ruledef", "pg_tablespace_location"] {
@@ -163,21 +205,30 @@ pub(super) fn stateless() -> Vec<ScalarUDF> {
     for name in ["pg_tablespace_size", "pg_stat_get_numscans"] {
         all.push(function(name, DataType::Int64, |_| Some(ScalarValue::Int64(Some(0)))));
     }
-    all.push(function("format_type", DataType::Utf8, |row| text(format_type(number(row.first())?, number(row.get(1))))));
+    all.push(function("format_type", DataType::Utf8, |row| {
+        text(format_type(number(row.first())?, number(row.get(1))))
+    }));
     all.push(fallible("pg_size_pretty", DataType::Utf8, |row| {
         Ok(string(row.first()).map(|bytes| pretty_size(&bytes)).transpose()?.and_then(text))
     }));
     for name in ["getdatabaseencoding", "pg_encoding_to_char"] {
         all.push(function(name, DataType::Utf8, |_| text("UTF8")));
     }
-    all.push(function("quote_literal", DataType::Utf8, |row| text(format!("'{}'", string(row.first())?.replace('\'', "''")))));
+    all.push(function("quote_literal", DataType::Utf8, |row| {
+        text(format!("'{}'", string(row.first())?.replace('\'', "''")))
+    }));
     all
 }
 
 /// `bytes` is the text of a `bigint` or a `numeric`.
 fn pretty_size(bytes: &str) -> Result<String> {
     let whole = bytes.split('.').next().unwrap_or_default().parse::<i128>();
-    let whole = whole.map_err(|_| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("\"{bytes}\" is out of range for a size")))?;
+    let whole = whole.map_err(|_| {
+        Error::user(
+            SqlState::NUMERIC_OUT_OF_RANGE,
+            format!("\"{bytes}\" is out of range for a size"),
+        )
+    })?;
     if whole.unsigned_abs() < 10 * 1024 {
         return Ok(format!("{bytes} bytes"));
     }
@@ -197,21 +248,40 @@ fn pretty_size(bytes: &str) -> Result<String> {
 fn stored_bytes(ctx: &SystemTableContext, relation: Option<i32>) -> Option<i64> {
     let version = ctx.system.version();
     let Some(oid) = relation else {
-        return Some(version.files().map(|f| f.size_bytes as i64).sum::<i64>() + version.memtable.bytes() as i64);
+        return Some(
+            version.files().map(|f| f.size_bytes as i64).sum::<i64>()
+                + version.memtable.bytes() as i64,
+        );
     };
     let catalog = ctx.view.catalog();
     let relation = postgres::relation_of(&catalog, oid)?;
-    let tables: Vec<_> = catalog.jobs.get(&relation.id.into()).iter().flat_map(|job| &job.graph.tables).map(|t| t.id).collect();
+    let tables: Vec<_> = catalog
+        .jobs
+        .get(&relation.id.into())
+        .iter()
+        .flat_map(|job| &job.graph.tables)
+        .map(|t| t.id)
+        .collect();
     let share = |file: &eddyline_protocol::SstInfo| {
-        tables.iter().filter_map(|table| file.part(*table)).map(|part| file.size_of(part).bytes as i64).sum()
+        tables
+            .iter()
+            .filter_map(|table| file.part(*table))
+            .map(|part| file.size_of(part).bytes as i64)
+            .sum()
     };
-    let logged = version.memtable.blocks().filter(|block| tables.contains(&block.table)).map(|block| block.bytes.len() as i64);
+    let logged = version
+        .memtable
+        .blocks()
+        .filter(|block| tables.contains(&block.table))
+        .map(|block| block.bytes.len() as i64);
     Some(version.files().map(|f| share(f)).chain(logged).sum())
 }
 
 fn index_bytes(ctx: &SystemTableContext, oid: i32) -> Option<i64> {
     let catalog = ctx.view.catalog();
-    let indexes = catalog.dependents(postgres::relation_of(&catalog, oid)?.id).filter(|dependent| dependent.index.is_some());
+    let indexes = catalog
+        .dependents(postgres::relation_of(&catalog, oid)?.id)
+        .filter(|dependent| dependent.index.is_some());
     indexes.map(|index| stored_bytes(ctx, Some(postgres::oid(index)))).sum()
 }
 
@@ -228,13 +298,17 @@ pub(super) fn about_relations(ctx: &SystemTableContext) -> Vec<ScalarUDF> {
         .into_iter()
         .map(|(name, look)| {
             let view = ctx.view.clone();
-            function(name, DataType::Utf8, move |row| text(look(&view.catalog(), number(row.first())? as i32)?))
+            function(name, DataType::Utf8, move |row| {
+                text(look(&view.catalog(), number(row.first())? as i32)?)
+            })
         })
         .collect();
     let view = ctx.view.clone();
     all.push(function("pg_get_userbyid", DataType::Utf8, move |row| {
         let (catalog, oid) = (view.catalog(), number(row.first())?);
-        let known = privileges::roles(&catalog).find(|(_, role)| i64::from(role.oid) == oid).map(|(name, _)| name.to_owned());
+        let known = privileges::roles(&catalog)
+            .find(|(_, role)| i64::from(role.oid) == oid)
+            .map(|(name, _)| name.to_owned());
         text(known.unwrap_or_else(|| format!("unknown (OID={oid})")))
     }));
     let view = ctx.view.clone();
@@ -242,32 +316,49 @@ pub(super) fn about_relations(ctx: &SystemTableContext) -> Vec<ScalarUDF> {
         Some(privileges::default_acl(&view.catalog(), &string(row.first())?, number(row.get(1))?))
     }));
     let whole = ctx.clone();
-    all.push(function("pg_database_size", DataType::Int64, move |_| Some(ScalarValue::Int64(stored_bytes(&whole, None)))));
+    all.push(function("pg_database_size", DataType::Int64, move |_| {
+        Some(ScalarValue::Int64(stored_bytes(&whole, None)))
+    }));
     // Functions are known by their names.
-    all.push(function("to_regproc", DataType::Utf8, |row| text(string(row.first())?.trim_start_matches("pg_catalog.").to_owned())));
+    all.push(function("to_regproc", DataType::Utf8, |row| {
+        text(string(row.first())?.trim_start_matches("pg_catalog.").to_owned())
+    }));
     let view = ctx.view.clone();
     all.push(function("to_regnamespace", DataType::Int32, move |row| {
         let wanted = string(row.first())?.replace('"', "");
-        let found = postgres::namespaces(&view.catalog()).into_iter().find(|(_, name)| *name == wanted);
+        let found =
+            postgres::namespaces(&view.catalog()).into_iter().find(|(_, name)| *name == wanted);
         found.map(|(oid, _)| ScalarValue::Int32(Some(oid)))
     }));
     let view = ctx.view.clone();
     all.push(function("eddy_regnamespace", DataType::Utf8, move |row| {
         let wanted = number(row.first())?;
-        postgres::namespaces(&view.catalog()).into_iter().find(|(oid, _)| i64::from(*oid) == wanted).and_then(|(_, name)| text(name))
+        postgres::namespaces(&view.catalog())
+            .into_iter()
+            .find(|(oid, _)| i64::from(*oid) == wanted)
+            .and_then(|(_, name)| text(name))
     }));
     let view = ctx.view.clone();
     all.push(fallible("pg_get_serial_sequence", DataType::Utf8, move |row| {
-        let (Some(table), Some(column)) = (string(row.first()), string(row.get(1))) else { return Ok(None) };
+        let (Some(table), Some(column)) = (string(row.first()), string(row.get(1))) else {
+            return Ok(None);
+        };
         let catalog = view.catalog();
-        let missing = || Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{table}\" does not exist"));
+        let missing = || {
+            Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{table}\" does not exist"))
+        };
         let relation = catalog.named(&table, &[]).ok_or_else(missing)?;
         if !relation.columns.iter().any(|c| c.name == column && !c.hidden) {
-            let message = format!("column \"{column}\" of relation \"{}\" does not exist", relation.name);
+            let message =
+                format!("column \"{column}\" of relation \"{}\" does not exist", relation.name);
             return Err(Error::user(SqlState::UNDEFINED_COLUMN, message));
         }
-        let is_its = |(id, name): &(eddyline_types::ObjectId, String)| *id == relation.id && *name == column;
-        let sequence = catalog.relations.values().find(|r| r.sequence.as_ref().and_then(|s| s.owner.as_ref()).is_some_and(is_its));
+        let is_its =
+            |(id, name): &(eddyline_types::ObjectId, String)| *id == relation.id && *name == column;
+        let sequence = catalog
+            .relations
+            .values()
+            .find(|r| r.sequence.as_ref().and_then(|s| s.owner.as_ref()).is_some_and(is_its));
         Ok(sequence.and_then(|s| text(s.qualified_name())))
     }));
     all
@@ -277,14 +368,23 @@ pub(super) fn about_relations(ctx: &SystemTableContext) -> Vec<ScalarUDF> {
 pub(super) fn class_of(catalog: &Catalog, wanted: &str, search_path: &[String]) -> Option<i32> {
     let of_system = || postgres::system_oid(wanted.rsplit('.').next()?.trim_matches('"'));
     let of_key = || {
-        let (schema, name) = wanted.rsplit_once('.').map_or((None, wanted), |(schema, name)| (Some(schema.trim_matches('"')), name));
-        let tables = catalog
-            .relations
-            .values()
-            .filter(|table| schema.map_or(search_path.contains(&table.schema_name), |own| own == table.schema_name));
-        tables.filter_map(|table| super::keys::primary_key(table)).find(|key| key.name == name.trim_matches('"')).map(|key| key.oid)
+        let (schema, name) = wanted
+            .rsplit_once('.')
+            .map_or((None, wanted), |(schema, name)| (Some(schema.trim_matches('"')), name));
+        let tables = catalog.relations.values().filter(|table| {
+            schema.map_or(search_path.contains(&table.schema_name), |own| own == table.schema_name)
+        });
+        tables
+            .filter_map(|table| super::keys::primary_key(table))
+            .find(|key| key.name == name.trim_matches('"'))
+            .map(|key| key.oid)
     };
-    wanted.parse().ok().or_else(|| catalog.named(wanted, search_path).map(|r| postgres::oid(r))).or_else(of_system).or_else(of_key)
+    wanted
+        .parse()
+        .ok()
+        .or_else(|| catalog.named(wanted, search_path).map(|r| postgres::oid(r)))
+        .or_else(of_system)
+        .or_else(of_key)
 }
 
 /// Functions of a `regclass`, given as an OID or as the name of an existing relation.
@@ -294,7 +394,12 @@ fn of_regclass(ctx: &SystemTableContext, search_path: &[String]) -> Vec<ScalarUD
         let (ctx, path) = (ctx.clone(), search_path.to_vec());
         fallible(name, data_type, move |row| {
             let Some(wanted) = string(row.first()) else { return Ok(None) };
-            let missing = || Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{wanted}\" does not exist"));
+            let missing = || {
+                Error::user(
+                    SqlState::UNDEFINED_TABLE,
+                    format!("relation \"{wanted}\" does not exist"),
+                )
+            };
             let oid = class_of(&ctx.view.catalog(), &wanted, &path).ok_or_else(missing)?;
             Ok(Some(evaluate(&ctx, oid)))
         })
@@ -307,8 +412,12 @@ fn of_regclass(ctx: &SystemTableContext, search_path: &[String]) -> Vec<ScalarUD
         define("pg_total_relation_size", DataType::Int64, |ctx, oid| {
             stored_bytes(ctx, Some(oid)).map(|own| own + index_bytes(ctx, oid).unwrap_or(0)).into()
         }),
-        define("pg_indexes_size", DataType::Int64, |ctx, oid| index_bytes(ctx, oid).unwrap_or(0).into()),
-        define("pg_relation_is_publishable", DataType::Boolean, |_, _| ScalarValue::Boolean(Some(true))),
+        define("pg_indexes_size", DataType::Int64, |ctx, oid| {
+            index_bytes(ctx, oid).unwrap_or(0).into()
+        }),
+        define("pg_relation_is_publishable", DataType::Boolean, |_, _| {
+            ScalarValue::Boolean(Some(true))
+        }),
     ]
 }
 
@@ -338,7 +447,10 @@ pub struct SessionFunctionContext<'a> {
 }
 
 /// Functions that depend on the session.
-pub(crate) fn of_session(facts: &SessionFunctionContext<'_>, ctx: &SystemTableContext) -> Vec<ScalarUDF> {
+pub(crate) fn of_session(
+    facts: &SessionFunctionContext<'_>,
+    ctx: &SystemTableContext,
+) -> Vec<ScalarUDF> {
     let user = facts.user.to_owned();
     let mut all = Vec::new();
     let (view, path) = (ctx.view.clone(), facts.search_path.to_vec());
@@ -382,17 +494,23 @@ pub(crate) fn of_session(facts: &SessionFunctionContext<'_>, ctx: &SystemTableCo
     let list = DataType::List(Arc::new(arrow::datatypes::Field::new("item", DataType::Utf8, true)));
     all.push(function("current_schemas", list, move |row| {
         let implicit = matches!(row.first(), Some(ScalarValue::Boolean(Some(true))));
-        let (temporary, named): (Vec<&String>, Vec<&String>) = path.iter().partition(|s| !is_named(s));
-        let unasked = temporary.into_iter().cloned().chain(["pg_catalog".to_owned()]).filter(|_| implicit);
+        let (temporary, named): (Vec<&String>, Vec<&String>) =
+            path.iter().partition(|s| !is_named(s));
+        let unasked =
+            temporary.into_iter().cloned().chain(["pg_catalog".to_owned()]).filter(|_| implicit);
         let names = unasked.chain(named.into_iter().cloned());
         let values: Vec<ScalarValue> = names.map(|n| ScalarValue::Utf8(Some(n))).collect();
         Some(ScalarValue::List(ScalarValue::new_list_nullable(&values, &DataType::Utf8)))
     }));
     let id = facts.session_id;
-    all.push(function("pg_backend_pid", DataType::Int32, move |_| Some(ScalarValue::Int32(Some(id)))));
+    all.push(function("pg_backend_pid", DataType::Int32, move |_| {
+        Some(ScalarValue::Int32(Some(id)))
+    }));
     let (changes, check) = (facts.changes.clone(), facts.check_setting.clone());
     all.push(volatile("set_config", DataType::Utf8, move |row| {
-        let Some(name) = string(row.first()).map(|name| name.to_lowercase()) else { return Ok(None) };
+        let Some(name) = string(row.first()).map(|name| name.to_lowercase()) else {
+            return Ok(None);
+        };
         let value = check(&name, string(row.get(1)).as_deref())?;
         let local = matches!(row.get(2), Some(ScalarValue::Boolean(Some(true))));
         changes.lock().push((name, value.clone(), local));
@@ -401,17 +519,23 @@ pub(crate) fn of_session(facts: &SessionFunctionContext<'_>, ctx: &SystemTableCo
     let settings = facts.settings.clone();
     all.push(fallible("current_setting", DataType::Utf8, move |row| {
         let Some(name) = string(row.first()) else { return Ok(None) };
-        let is_optional = matches!(row.get(1).map(|flag| flag.cast_to(&DataType::Boolean)), Some(Ok(ScalarValue::Boolean(Some(true)))));
+        let is_optional = matches!(
+            row.get(1).map(|flag| flag.cast_to(&DataType::Boolean)),
+            Some(Ok(ScalarValue::Boolean(Some(true))))
+        );
         match settings.get(&name.to_lowercase()) {
             // Tools ask for server settings that PostgreSQL has and Eddyline lacks; those are NULL.
-            None if name.contains('.') && !is_optional => {
-                Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\"")))
-            }
+            None if name.contains('.') && !is_optional => Err(Error::user(
+                SqlState::UNDEFINED_OBJECT,
+                format!("unrecognized configuration parameter \"{name}\""),
+            )),
             found => Ok(found.and_then(text)),
         }
     }));
     let settings = facts.settings.clone();
-    all.push(function("pg_client_encoding", DataType::Utf8, move |_| text(settings.get("client_encoding")?)));
+    all.push(function("pg_client_encoding", DataType::Utf8, move |_| {
+        text(settings.get("client_encoding")?)
+    }));
     all
 }
 

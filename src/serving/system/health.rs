@@ -23,7 +23,9 @@ pub(super) fn table(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 lag_ms: health.lag_ms,
                 target_ms: health.target_ms,
                 reason: problem.map(|problem| problem.reason.code.into()),
-                at_fault: problem.and_then(|problem| catalog.relations.get(&problem.object)).map(|object| crate::health::label(object)),
+                at_fault: problem
+                    .and_then(|problem| catalog.relations.get(&problem.object))
+                    .map(|object| crate::health::label(object)),
                 since: TimestampValue::of_millis(problem.map_or(0, |problem| problem.since_ms)),
                 cause: problem.map(|problem| problem.cause(&catalog, &ctx.user)),
                 remedy: problem.map(|problem| problem.reason.remedy.into()),

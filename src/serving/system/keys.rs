@@ -6,7 +6,9 @@ use super::table::{SystemRows, flag, int, maybe_text, text};
 use arrow::datatypes::DataType;
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::catalog::IndexDef;
-use eddyline_protocol::constraint::{CheckConstraint, Deferral, ForeignKey, IndexKey, KeyPart, ReferentialAction, is_same_set};
+use eddyline_protocol::constraint::{
+    CheckConstraint, Deferral, ForeignKey, IndexKey, KeyPart, ReferentialAction, is_same_set,
+};
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
 use eddyline_types::sql_types::is_text;
 use eddyline_types::{ObjectId, Result};
@@ -26,29 +28,48 @@ pub(super) struct PgIndex<'c> {
 }
 
 pub(super) fn primary_key(table: &Relation) -> Option<PgIndex<'_>> {
-    let shown =
-        || PgIndex { oid: FIRST_KEY_OID + table.id.0 as i32, name: table.key_name(), table, index: table.key_index(), is_primary: true };
+    let shown = || PgIndex {
+        oid: FIRST_KEY_OID + table.id.0 as i32,
+        name: table.key_name(),
+        table,
+        index: table.key_index(),
+        is_primary: true,
+    };
     table.has_primary_key().then(shown)
 }
 
 fn secondary<'c>(catalog: &'c Catalog, relation: &Relation) -> Option<PgIndex<'c>> {
     let index = relation.index.clone()?;
-    Some(PgIndex { oid: oid(relation), name: relation.name.clone(), table: catalog.relations.get(&index.table)?, index, is_primary: false })
+    Some(PgIndex {
+        oid: oid(relation),
+        name: relation.name.clone(),
+        table: catalog.relations.get(&index.table)?,
+        index,
+        is_primary: false,
+    })
 }
 
 fn all_indexes(catalog: &Catalog) -> impl Iterator<Item = PgIndex<'_>> {
-    visible(catalog).filter_map(|relation| primary_key(relation).or_else(|| secondary(catalog, relation)))
+    visible(catalog)
+        .filter_map(|relation| primary_key(relation).or_else(|| secondary(catalog, relation)))
 }
 
 pub(super) fn index_of(catalog: &Catalog, oid: i32) -> Option<PgIndex<'_>> {
-    let table = oid.checked_sub(FIRST_KEY_OID).and_then(|id| catalog.relations.get(&ObjectId(id.try_into().ok()?)));
+    let table = oid
+        .checked_sub(FIRST_KEY_OID)
+        .and_then(|id| catalog.relations.get(&ObjectId(id.try_into().ok()?)));
     table.map_or_else(|| secondary(catalog, relation_of(catalog, oid)?), |table| primary_key(table))
 }
 
 impl PgIndex<'_> {
     /// Its keys, then the included columns.
     pub fn parts(&self) -> Vec<KeyPart> {
-        self.index.keys().into_iter().map(|key| key.value).chain(self.index.details.included.iter().copied().map(KeyPart::Column)).collect()
+        self.index
+            .keys()
+            .into_iter()
+            .map(|key| key.value)
+            .chain(self.index.details.included.iter().copied().map(KeyPart::Column))
+            .collect()
     }
 
     /// With its expressions as PostgreSQL prints them.
@@ -65,7 +86,11 @@ impl PgIndex<'_> {
             && let Some(text) = deparse(&predicate.sql, catalog, self.table, false)
         {
             // The definition adds the outer parentheses.
-            predicate.sql = text.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(&text).to_owned();
+            predicate.sql = text
+                .strip_prefix('(')
+                .and_then(|rest| rest.strip_suffix(')'))
+                .unwrap_or(&text)
+                .to_owned();
         }
         self
     }
@@ -76,7 +101,10 @@ impl PgIndex<'_> {
 }
 
 fn list(values: impl Iterator<Item = i32>) -> ScalarValue {
-    ScalarValue::List(ScalarValue::new_list_nullable(&values.map(int).collect::<Vec<_>>(), &DataType::Int32))
+    ScalarValue::List(ScalarValue::new_list_nullable(
+        &values.map(int).collect::<Vec<_>>(),
+        &DataType::Int32,
+    ))
 }
 
 /// `attnum`.
@@ -91,9 +119,20 @@ fn numbers(table: &Relation, columns: &[usize]) -> ScalarValue {
 /// `pg_index`.
 pub(super) fn indexes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     all_indexes(catalog).try_for_each(|shown| {
-        let (table, details, keys, parts) = (shown.table, &shown.index.details, shown.index.keys(), shown.parts());
-        let expressions: Vec<String> = parts.iter().filter(|part| part.column().is_none()).map(|part| part.sql(table)).collect();
-        let collation = |key: &IndexKey| if key.value.column().is_some_and(|at| is_text(&table.columns[at].data_type)) { 100 } else { 0 };
+        let (table, details, keys, parts) =
+            (shown.table, &shown.index.details, shown.index.keys(), shown.parts());
+        let expressions: Vec<String> = parts
+            .iter()
+            .filter(|part| part.column().is_none())
+            .map(|part| part.sql(table))
+            .collect();
+        let collation = |key: &IndexKey| {
+            if key.value.column().is_some_and(|at| is_text(&table.columns[at].data_type)) {
+                100
+            } else {
+                0
+            }
+        };
         rows.push(&[
             ("indexrelid", int(shown.oid)),
             ("indrelid", int(oid(table))),
@@ -102,16 +141,34 @@ pub(super) fn indexes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
             ("indisunique", flag(details.is_unique)),
             ("indnullsnotdistinct", flag(details.are_nulls_equal)),
             ("indisprimary", flag(shown.is_primary)),
-            ("indimmediate", flag(details.constraint.unwrap_or_default() == Deferral::NotDeferrable)),
+            (
+                "indimmediate",
+                flag(details.constraint.unwrap_or_default() == Deferral::NotDeferrable),
+            ),
             ("indisvalid", flag(true)),
             ("indisready", flag(true)),
             ("indislive", flag(true)),
-            ("indkey", list(parts.iter().map(|part| part.column().map_or(0, |at| number(table, at))))),
+            (
+                "indkey",
+                list(parts.iter().map(|part| part.column().map_or(0, |at| number(table, at)))),
+            ),
             ("indcollation", list(keys.iter().map(collation))),
             ("indclass", list(keys.iter().map(|key| super::index_methods::class(key, table)))),
-            ("indoption", list(keys.iter().map(|key| i32::from(key.is_descending) + 2 * i32::from(key.are_nulls_first)))),
+            (
+                "indoption",
+                list(
+                    keys.iter().map(|key| {
+                        i32::from(key.is_descending) + 2 * i32::from(key.are_nulls_first)
+                    }),
+                ),
+            ),
             ("indexprs", maybe_text(Some(expressions.join(", ")).filter(|all| !all.is_empty()))),
-            ("indpred", maybe_text(details.predicate.as_ref().map(|predicate| format!("({})", predicate.sql)))),
+            (
+                "indpred",
+                maybe_text(
+                    details.predicate.as_ref().map(|predicate| format!("({})", predicate.sql)),
+                ),
+            ),
         ])
     })
 }
@@ -121,10 +178,17 @@ pub(super) fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()>
     for shown in all_indexes(catalog) {
         for (at, part) in shown.parts().into_iter().enumerate() {
             let column = match part.column() {
-                Some(column) => ColumnDef { default: None, generated: None, identity: None, ..shown.table.columns[column].clone() },
-                None => {
-                    ColumnDef::new("expr", relation_of(catalog, shown.oid).map_or(DataType::Utf8, |own| own.columns[at].data_type.clone()))
-                }
+                Some(column) => ColumnDef {
+                    default: None,
+                    generated: None,
+                    identity: None,
+                    ..shown.table.columns[column].clone()
+                },
+                None => ColumnDef::new(
+                    "expr",
+                    relation_of(catalog, shown.oid)
+                        .map_or(DataType::Utf8, |own| own.columns[at].data_type.clone()),
+                ),
             };
             attribute(shown.oid, at, &column, false, rows)?;
         }
@@ -133,11 +197,22 @@ pub(super) fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()>
 }
 
 /// `pg_indexes`.
-pub(super) fn definitions(catalog: &Catalog, deparse: Deparse, rows: &mut SystemRows) -> Result<()> {
-    all_indexes(catalog).map(|shown| shown.deparsed(catalog, deparse, false)).try_for_each(|shown| {
-        let (schema, table) = (text(&shown.table.schema_name), text(&shown.table.name));
-        rows.push(&[("schemaname", schema), ("tablename", table), ("indexname", text(&shown.name)), ("indexdef", text(shown.definition()))])
-    })
+pub(super) fn definitions(
+    catalog: &Catalog,
+    deparse: Deparse,
+    rows: &mut SystemRows,
+) -> Result<()> {
+    all_indexes(catalog).map(|shown| shown.deparsed(catalog, deparse, false)).try_for_each(
+        |shown| {
+            let (schema, table) = (text(&shown.table.schema_name), text(&shown.table.name));
+            rows.push(&[
+                ("schemaname", schema),
+                ("tablename", table),
+                ("indexname", text(&shown.name)),
+                ("indexdef", text(shown.definition())),
+            ])
+        },
+    )
 }
 
 /// `pg_stat_user_indexes`: nothing is counted.
@@ -181,22 +256,38 @@ pub(super) fn all_constraints(catalog: &Catalog) -> impl Iterator<Item = PgConst
         kind: ConstraintKind::Key(shown.into()),
     });
     keys.chain(visible(catalog).flat_map(move |table| {
-        let checks = table.rules.checks.iter().map(|check| (&check.name, ConstraintKind::Check(check)));
+        let checks =
+            table.rules.checks.iter().map(|check| (&check.name, ConstraintKind::Check(check)));
         let foreign = table.rules.foreign_keys.iter();
-        let foreign = foreign.filter_map(move |key| Some((&key.name, ConstraintKind::Foreign(key, catalog.relations.get(&key.parent)?))));
+        let foreign = foreign.filter_map(move |key| {
+            Some((&key.name, ConstraintKind::Foreign(key, catalog.relations.get(&key.parent)?)))
+        });
         let first = first_rule_oid(table);
-        checks.chain(foreign).zip(first..).map(move |((name, kind), oid)| PgConstraint { oid, name: name.clone(), table, kind })
+        checks.chain(foreign).zip(first..).map(move |((name, kind), oid)| PgConstraint {
+            oid,
+            name: name.clone(),
+            table,
+            kind,
+        })
     }))
 }
 
 impl<'c> PgConstraint<'c> {
     /// As `pg_get_constraintdef` gives it.
-    pub fn definition(&self, print_check: impl Fn(&CheckConstraint, &Relation) -> String, search_path: &[String]) -> String {
+    pub fn definition(
+        &self,
+        print_check: impl Fn(&CheckConstraint, &Relation) -> String,
+        search_path: &[String],
+    ) -> String {
         match &self.kind {
-            ConstraintKind::Key(key) if key.is_primary => format!("PRIMARY KEY ({})", self.table.column_list(&self.table.key)),
+            ConstraintKind::Key(key) if key.is_primary => {
+                format!("PRIMARY KEY ({})", self.table.column_list(&self.table.key))
+            }
             ConstraintKind::Key(key) => key.index.constraint_definition(self.table),
             ConstraintKind::Check(check) => print_check(check, self.table),
-            ConstraintKind::Foreign(key, parent) => key.definition(self.table, parent, search_path.contains(&parent.schema_name)),
+            ConstraintKind::Foreign(key, parent) => {
+                key.definition(self.table, parent, search_path.contains(&parent.schema_name))
+            }
         }
     }
 
@@ -233,14 +324,35 @@ impl<'c> PgConstraint<'c> {
     /// The unique index that a foreign key references.
     fn referenced(&self, catalog: &'c Catalog) -> Option<PgIndex<'c>> {
         let ConstraintKind::Foreign(key, parent) = self.kind else { return None };
-        let unique = || catalog.all_indexes(parent.id).find(|(_, index)| index.makes_unique(&key.parent_columns));
-        primary_key(parent).filter(|_| is_same_set(&parent.key, &key.parent_columns)).or_else(|| secondary(catalog, unique()?.0))
+        let unique = || {
+            catalog
+                .all_indexes(parent.id)
+                .find(|(_, index)| index.makes_unique(&key.parent_columns))
+        };
+        primary_key(parent)
+            .filter(|_| is_same_set(&parent.key, &key.parent_columns))
+            .or_else(|| secondary(catalog, unique()?.0))
     }
 
     /// A row of `information_schema` about it and a table.
-    fn push(&self, table: &Relation, more: &[(&'static str, ScalarValue)], rows: &mut SystemRows) -> Result<()> {
-        let own = [("constraint_schema", text(&self.table.schema_name)), ("constraint_name", text(&self.name))];
-        rows.push(&[&own[..], &[("table_schema", text(&table.schema_name)), ("table_name", text(&table.name))], more].concat())
+    fn push(
+        &self,
+        table: &Relation,
+        more: &[(&'static str, ScalarValue)],
+        rows: &mut SystemRows,
+    ) -> Result<()> {
+        let own = [
+            ("constraint_schema", text(&self.table.schema_name)),
+            ("constraint_name", text(&self.name)),
+        ];
+        rows.push(
+            &[
+                &own[..],
+                &[("table_schema", text(&table.schema_name)), ("table_name", text(&table.name))],
+                more,
+            ]
+            .concat(),
+        )
     }
 }
 
@@ -292,15 +404,23 @@ pub(super) fn constraints(catalog: &Catalog, rows: &mut SystemRows) -> Result<()
 }
 
 /// One of the views of `information_schema` about constraints.
-pub(super) fn information(view: &str, catalog: &Catalog, deparse: Deparse, rows: &mut SystemRows) -> Result<()> {
+pub(super) fn information(
+    view: &str,
+    catalog: &Catalog,
+    deparse: Deparse,
+    rows: &mut SystemRows,
+) -> Result<()> {
     let yes_no = super::information::yes_no;
     for shown in all_constraints(catalog) {
         let (table, referenced) = (shown.table, shown.referenced(catalog));
-        let name = |table: &Relation, column: usize| ("column_name", text(&table.columns[column].name));
+        let name =
+            |table: &Relation, column: usize| ("column_name", text(&table.columns[column].name));
         match (view, &shown.kind) {
             ("table_constraints", kind) => {
                 let is_distinct = match kind {
-                    ConstraintKind::Key(key) if !key.is_primary => yes_no(!key.index.details.are_nulls_equal),
+                    ConstraintKind::Key(key) if !key.is_primary => {
+                        yes_no(!key.index.details.are_nulls_equal)
+                    }
                     _ => ScalarValue::Null,
                 };
                 let row = [
@@ -313,8 +433,8 @@ pub(super) fn information(view: &str, catalog: &Catalog, deparse: Deparse, rows:
                 shown.push(table, &row, rows)?;
             }
             ("check_constraints", ConstraintKind::Check(check)) => {
-                let condition =
-                    deparse(&check.condition.sql, catalog, table, false).unwrap_or_else(|| format!("({})", check.condition.sql));
+                let condition = deparse(&check.condition.sql, catalog, table, false)
+                    .unwrap_or_else(|| format!("({})", check.condition.sql));
                 shown.push(table, &[("check_clause", text(format!("({condition})")))], rows)?
             }
             ("referential_constraints", ConstraintKind::Foreign(key, parent)) => {
@@ -330,22 +450,40 @@ pub(super) fn information(view: &str, catalog: &Catalog, deparse: Deparse, rows:
             ("key_column_usage", kind @ (ConstraintKind::Key(_) | ConstraintKind::Foreign(..))) => {
                 for (at, column) in shown.columns().iter().enumerate() {
                     let in_unique = match (kind, &referenced) {
-                        (ConstraintKind::Foreign(key, _), Some(unique)) => {
-                            unique.index.columns.iter().position(|own| *own == key.parent_columns[at])
-                        }
+                        (ConstraintKind::Foreign(key, _), Some(unique)) => unique
+                            .index
+                            .columns
+                            .iter()
+                            .position(|own| *own == key.parent_columns[at]),
                         _ => None,
                     };
-                    let in_unique = ("position_in_unique_constraint", ScalarValue::Int32(in_unique.map(|at| at as i32 + 1)));
-                    shown.push(table, &[name(table, *column), ("ordinal_position", int(at as i32 + 1)), in_unique], rows)?;
+                    let in_unique = (
+                        "position_in_unique_constraint",
+                        ScalarValue::Int32(in_unique.map(|at| at as i32 + 1)),
+                    );
+                    shown.push(
+                        table,
+                        &[
+                            name(table, *column),
+                            ("ordinal_position", int(at as i32 + 1)),
+                            in_unique,
+                        ],
+                        rows,
+                    )?;
                 }
             }
             ("constraint_column_usage", ConstraintKind::Foreign(key, parent)) => {
-                key.parent_columns.iter().try_for_each(|column| shown.push(parent, &[name(parent, *column)], rows))?;
+                key.parent_columns
+                    .iter()
+                    .try_for_each(|column| shown.push(parent, &[name(parent, *column)], rows))?;
             }
-            ("constraint_column_usage", _) => {
-                shown.columns().iter().try_for_each(|column| shown.push(table, &[name(table, *column)], rows))?
+            ("constraint_column_usage", _) => shown
+                .columns()
+                .iter()
+                .try_for_each(|column| shown.push(table, &[name(table, *column)], rows))?,
+            ("constraint_table_usage", ConstraintKind::Foreign(_, parent)) => {
+                shown.push(parent, &[], rows)?
             }
-            ("constraint_table_usage", ConstraintKind::Foreign(_, parent)) => shown.push(parent, &[], rows)?,
             ("constraint_table_usage", ConstraintKind::Key(_)) => shown.push(table, &[], rows)?,
             _ => {}
         }

@@ -45,7 +45,8 @@ pub use datafusion::scalar::ScalarValue;
 pub(crate) use eddy::is_paused;
 pub use functions::{SessionFunctionContext, SettingChanges};
 pub use state::{
-    ActivityTimes, AuditRow, BarrierRow, DomainRow, NodeRow, OperatorRow, SessionRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState,
+    ActivityTimes, AuditRow, BarrierRow, DomainRow, NodeRow, OperatorRow, SessionRow, SettingRow,
+    ShardRow, SinkRow, SourceRow, SystemState,
 };
 pub use statements::{StatementCall, StatementShape, StatementStatistics};
 
@@ -94,7 +95,12 @@ impl SystemTableContext {
     }
 
     /// A job's reason or last error, as the reader may see it.
-    fn failure<'t>(&self, catalog: &Catalog, job: ObjectId, text: Option<&'t str>) -> Option<&'t str> {
+    fn failure<'t>(
+        &self,
+        catalog: &Catalog,
+        job: ObjectId,
+        text: Option<&'t str>,
+    ) -> Option<&'t str> {
         text.map(|text| if catalog.may_see_failure(&self.user, job) { text } else { HIDDEN })
     }
 }
@@ -158,12 +164,19 @@ impl SystemSchemas {
     }
 
     /// The row of a sequence, from its last value and whether that was given out.
-    pub fn sequence(position: impl Fn() -> Result<(i64, bool)> + Send + Sync + 'static) -> Arc<dyn TableSource> {
+    pub fn sequence(
+        position: impl Fn() -> Result<(i64, bool)> + Send + Sync + 'static,
+    ) -> Arc<dyn TableSource> {
         use arrow::datatypes::DataType::{Boolean, Int64};
-        let columns = table::schema(&[("last_value", Int64), ("log_cnt", Int64), ("is_called", Boolean)]);
+        let columns =
+            table::schema(&[("last_value", Int64), ("log_cnt", Int64), ("is_called", Boolean)]);
         provider_as_source(table::LazyTable::provider(columns, move |rows| {
             let (last, is_called) = position()?;
-            rows.push(&[("last_value", last.into()), ("log_cnt", 0i64.into()), ("is_called", is_called.into())])
+            rows.push(&[
+                ("last_value", last.into()),
+                ("log_cnt", 0i64.into()),
+                ("is_called", is_called.into()),
+            ])
         }))
     }
 
@@ -184,7 +197,9 @@ impl SystemSchemas {
         let names: Vec<&str> = match schema {
             "eddy_catalog" => eddy::NAMES.to_vec(),
             "information_schema" => information::names().collect(),
-            "pg_catalog" => postgres::NAMES.iter().chain(postgres::BUILTIN_NAMES).copied().collect(),
+            "pg_catalog" => {
+                postgres::NAMES.iter().chain(postgres::BUILTIN_NAMES).copied().collect()
+            }
             _ => Vec::new(),
         };
         names.into_iter().map(str::to_owned).collect()
@@ -192,7 +207,8 @@ impl SystemSchemas {
 
     /// A function that the system's schemas have, but for those of [`SystemSchemas::session_functions`].
     pub fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        static STATELESS: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| functions::stateless().into_iter().map(Arc::new).collect());
+        static STATELESS: LazyLock<Vec<Arc<ScalarUDF>>> =
+            LazyLock::new(|| functions::stateless().into_iter().map(Arc::new).collect());
         STATELESS
             .iter()
             .find(|function| function.name() == name)

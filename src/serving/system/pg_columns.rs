@@ -8,7 +8,10 @@ use std::sync::{Arc, LazyLock};
 /// By name: each table's columns as `name:type`.
 static TABLES: LazyLock<BTreeMap<&'static str, SchemaRef>> = LazyLock::new(|| {
     let lines = include_str!("pg_catalog.txt").lines().filter(|l| !l.starts_with('#'));
-    lines.filter_map(|line| line.split_once(' ')).map(|(table, columns)| (table, columns_of(table, columns))).collect()
+    lines
+        .filter_map(|line| line.split_once(' '))
+        .map(|(table, columns)| (table, columns_of(table, columns)))
+        .collect()
 });
 
 /// How the names of the views of `information_schema` begin there.
@@ -36,7 +39,8 @@ fn columns_of(table: &str, text: &str) -> SchemaRef {
         Field::new(name, data_type(of), !is_known)
     });
     // A column that every table has, and that no `*` shows in Postgres.
-    let number = (!table.starts_with(INFORMATION)).then(|| Field::new("tableoid", DataType::UInt32, true));
+    let number =
+        (!table.starts_with(INFORMATION)).then(|| Field::new("tableoid", DataType::UInt32, true));
     Arc::new(Schema::new(fields.chain(number).collect::<Vec<_>>()))
 }
 
@@ -68,7 +72,9 @@ pub(super) fn schema(table: &str) -> Option<SchemaRef> {
 
 /// For a view whose missing values are unknown.
 pub(super) fn nullable(of: &Schema) -> SchemaRef {
-    Arc::new(Schema::new(of.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect::<Vec<_>>()))
+    Arc::new(Schema::new(
+        of.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect::<Vec<_>>(),
+    ))
 }
 
 #[cfg(test)]
@@ -86,7 +92,10 @@ mod tests {
     fn tables_have_their_columns() {
         let class = schema("pg_class").unwrap();
         assert_eq!(class.field_with_name("relacl").unwrap().data_type(), &data_type("text[]"));
-        assert_eq!(schema("pg_index").unwrap().field_with_name("indkey").unwrap().data_type(), &data_type("smallint[]"));
+        assert_eq!(
+            schema("pg_index").unwrap().field_with_name("indkey").unwrap().data_type(),
+            &data_type("smallint[]")
+        );
         assert!(schema("pg_nothing").is_none() && TABLES.len() > 130);
     }
 }

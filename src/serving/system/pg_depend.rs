@@ -1,6 +1,9 @@
 //! `pg_depend`, and the extensions and view rules that it refers to.
 
-use super::postgres::{OWNER_OID, default_of, default_oid, namespace_oid, namespaces, oid, shown, system_relations, visible};
+use super::postgres::{
+    OWNER_OID, default_of, default_oid, namespace_oid, namespaces, oid, shown, system_relations,
+    visible,
+};
 use super::table::{SystemRows, flag, int, text};
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
@@ -27,11 +30,29 @@ const VECTOR_VERSION: &str = "0.8.0";
 
 /// `pg_extension`: our own schema and the type `vector` belong to built-in extensions, so that dumps leave them out.
 pub(super) fn extensions(_: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    let (name, version) = (("extname", text("eddyline")), ("extversion", text(env!("CARGO_PKG_VERSION"))));
-    rows.push(&[("oid", int(OWN_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(11)), version])?;
+    let (name, version) =
+        (("extname", text("eddyline")), ("extversion", text(env!("CARGO_PKG_VERSION"))));
+    rows.push(&[
+        ("oid", int(OWN_EXTENSION)),
+        name,
+        ("extowner", int(OWNER_OID)),
+        ("extnamespace", int(11)),
+        version,
+    ])?;
     let (name, version) = (("extname", text("vector")), ("extversion", text(VECTOR_VERSION)));
-    rows.push(&[("oid", int(VECTOR_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(2200)), version])?;
-    let others = [("plpgsql", "1.0", 11), ("pgcrypto", "1.3", 2200), ("uuid-ossp", "1.1", 2200), ("pg_stat_statements", "1.9", 2200)];
+    rows.push(&[
+        ("oid", int(VECTOR_EXTENSION)),
+        name,
+        ("extowner", int(OWNER_OID)),
+        ("extnamespace", int(2200)),
+        version,
+    ])?;
+    let others = [
+        ("plpgsql", "1.0", 11),
+        ("pgcrypto", "1.3", 2200),
+        ("uuid-ossp", "1.1", 2200),
+        ("pg_stat_statements", "1.9", 2200),
+    ];
     others.into_iter().zip(VECTOR_EXTENSION + 1..).try_for_each(|((name, version, schema), oid)| {
         rows.push(&[
             ("oid", int(oid)),
@@ -54,7 +75,9 @@ pub(super) fn class_of(relation: &Relation) -> ScalarValue {
 
 /// `pg_rewrite`: a view is a table with one rule.
 pub(super) fn rules(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    for view in visible(catalog).filter(|r| matches!(r.kind, RelationKind::View | RelationKind::MaterializedView)) {
+    for view in visible(catalog)
+        .filter(|r| matches!(r.kind, RelationKind::View | RelationKind::MaterializedView))
+    {
         rows.push(&[
             ("oid", int(FIRST_RULE_OID + view.id.0 as i32)),
             ("rulename", text("_RETURN")),
@@ -69,20 +92,37 @@ pub(super) fn rules(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 
 /// Whether a default, generated column or check of a table names a function. One that reads the table is left out, to avoid a cycle.
 fn is_called_by(function: &Relation, table: &Relation) -> bool {
-    let Some(definition) = function.function.as_ref().filter(|_| !function.depends_on.contains(&table.id)) else { return false };
-    let mut expressions =
-        table.columns.iter().filter_map(default_of).chain(table.rules.checks.iter().map(|check| check.condition.sql.clone()));
-    expressions.any(|sql| sql.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word.eq_ignore_ascii_case(&definition.name)))
+    let Some(definition) =
+        function.function.as_ref().filter(|_| !function.depends_on.contains(&table.id))
+    else {
+        return false;
+    };
+    let mut expressions = table
+        .columns
+        .iter()
+        .filter_map(default_of)
+        .chain(table.rules.checks.iter().map(|check| check.condition.sql.clone()));
+    expressions.any(|sql| {
+        sql.split(|c: char| !c.is_alphanumeric() && c != '_')
+            .any(|word| word.eq_ignore_ascii_case(&definition.name))
+    })
 }
 
 /// `pg_depend`, from which `pg_dump` takes the order of its statements.
 pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let schemas = namespaces(catalog);
-    let own = system_relations().filter(|(_, schema, _)| *schema == OWN_SCHEMA).map(|(oid, ..)| (CLASS, oid));
-    let own = own.chain([(NAMESPACE, namespace_oid(&schemas, OWN_SCHEMA))]).map(|(class, object)| (class, object, OWN_EXTENSION));
-    for (class, object, extension) in
-        own.chain(super::types::VECTOR_TYPES.into_iter().flat_map(super::types::oids).map(|oid| (TYPE, oid, VECTOR_EXTENSION)))
-    {
+    let own = system_relations()
+        .filter(|(_, schema, _)| *schema == OWN_SCHEMA)
+        .map(|(oid, ..)| (CLASS, oid));
+    let own = own
+        .chain([(NAMESPACE, namespace_oid(&schemas, OWN_SCHEMA))])
+        .map(|(class, object)| (class, object, OWN_EXTENSION));
+    for (class, object, extension) in own.chain(
+        super::types::VECTOR_TYPES
+            .into_iter()
+            .flat_map(super::types::oids)
+            .map(|oid| (TYPE, oid, VECTOR_EXTENSION)),
+    ) {
         rows.push(&[
             ("classid", int(class)),
             ("objid", int(object)),
@@ -100,11 +140,19 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
             ("deptype", text("n")),
         ])
     };
-    let functions: Vec<_> = catalog.relations.values().filter(|relation| relation.function.is_some()).collect();
+    let functions: Vec<_> =
+        catalog.relations.values().filter(|relation| relation.function.is_some()).collect();
     for relation in catalog.relations.values() {
         let is_own = matches!(relation.kind, RelationKind::Function | RelationKind::Type);
         let types = relation.columns.iter().flat_map(|column| column.user_types());
-        for on in relation.depends_on.iter().copied().chain(types).filter(|_| is_own).filter_map(|id| catalog.relations.get(&id)) {
+        for on in relation
+            .depends_on
+            .iter()
+            .copied()
+            .chain(types)
+            .filter(|_| is_own)
+            .filter_map(|id| catalog.relations.get(&id))
+        {
             needs(class_of(relation), oid(relation), on)?;
         }
         for function in functions.iter().filter(|function| is_called_by(function, relation)) {
@@ -113,7 +161,9 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
         for (number, (_, column)) in shown(relation).enumerate() {
             let default = default_of(column);
             let names = default.iter().flat_map(|default| default.split("nextval('").skip(1));
-            for sequence in names.filter_map(|rest| catalog.named(rest.split('\'').next()?, std::slice::from_ref(&relation.schema_name))) {
+            for sequence in names.filter_map(|rest| {
+                catalog.named(rest.split('\'').next()?, std::slice::from_ref(&relation.schema_name))
+            }) {
                 needs(int(DEFAULT), default_oid(relation, number), sequence)?;
             }
         }
@@ -121,7 +171,8 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
     for relation in visible(catalog) {
         if let Some((table, column)) = relation.sequence.as_ref().and_then(|s| s.owner.as_ref())
             && let Some(table) = catalog.relations.get(table)
-            && let Some((number, (_, column))) = shown(table).enumerate().find(|(_, (_, c))| c.name == *column)
+            && let Some((number, (_, column))) =
+                shown(table).enumerate().find(|(_, (_, c))| c.name == *column)
         {
             rows.push(&[
                 ("classid", int(CLASS)),
@@ -143,7 +194,8 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
             ("refobjid", int(namespace_oid(&schemas, &relation.schema_name))),
             ("deptype", text("n")),
         ])?;
-        let read = relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).map(|r| (r, "n"));
+        let read =
+            relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).map(|r| (r, "n"));
         for (on, kind) in read.chain([(relation, "i")]) {
             rows.push(&[
                 ("classid", int(REWRITE)),

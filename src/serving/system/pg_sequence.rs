@@ -31,10 +31,12 @@ pub(super) fn sequence_rows(ctx: &super::SystemTableContext, rows: &mut SystemRo
     for relation in visible(catalog) {
         let Some(s) = &relation.sequence else { continue };
         // Frontends have cached values up to here, and may not have used them all.
-        let last = s.next.map_or(Some(if s.increment > 0 { s.max } else { s.min }), |next| next.checked_sub(s.increment));
-        let is_visible = [Privilege::Usage, Privilege::Select]
-            .into_iter()
-            .any(|right| catalog.has_privilege(&ctx.user, right, &PrivilegeObject::Relation(relation.id)));
+        let last = s.next.map_or(Some(if s.increment > 0 { s.max } else { s.min }), |next| {
+            next.checked_sub(s.increment)
+        });
+        let is_visible = [Privilege::Usage, Privilege::Select].into_iter().any(|right| {
+            catalog.has_privilege(&ctx.user, right, &PrivilegeObject::Relation(relation.id))
+        });
         rows.push(&[
             ("schemaname", text(&relation.schema_name)),
             ("sequencename", text(&relation.name)),

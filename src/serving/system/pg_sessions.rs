@@ -31,7 +31,11 @@ pub fn settings(all: Vec<(String, String, String)>) -> Option<Arc<dyn TableProvi
 /// `pg_stat_gssapi`: no session uses GSSAPI.
 pub(super) fn gssapi(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
     let catalog = ctx.view.catalog();
-    let mut sessions = ctx.system.sessions().into_iter().filter(|session| ctx.may_see_role(&catalog, &session.user));
+    let mut sessions = ctx
+        .system
+        .sessions()
+        .into_iter()
+        .filter(|session| ctx.may_see_role(&catalog, &session.user));
     sessions.try_for_each(|session| rows.push(&[("pid", int(session.id))]))
 }
 

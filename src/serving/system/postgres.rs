@@ -4,7 +4,10 @@ use super::index_methods::{self, BTREE};
 use super::pg_sessions::{activity, gssapi};
 use super::privileges::{acl, default_privileges, members, role_oid, roles};
 use super::table::{LazyTable, SystemRows, flag, int, maybe_text, text, time};
-use super::{SystemTableContext, builtin, keys, pg_columns, pg_depend, pg_description, pg_sequence, routines, types};
+use super::{
+    SystemTableContext, builtin, keys, pg_columns, pg_depend, pg_description, pg_sequence,
+    routines, types,
+};
 use arrow::array::RecordBatch;
 use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
@@ -87,9 +90,13 @@ pub fn relation_of(catalog: &Catalog, oid: i32) -> Option<&Arc<Relation>> {
 
 /// The schema of whatever has an object id in `pg_class`.
 pub fn schema_of(catalog: &Catalog, oid: i32) -> Option<String> {
-    let of_user =
-        relation_of(catalog, oid).map(AsRef::as_ref).or_else(|| Some(keys::index_of(catalog, oid)?.table)).map(|r| r.schema_name.clone());
-    of_user.or_else(|| system_relations().find(|(o, ..)| *o == oid).map(|(_, schema, _)| schema.to_owned()))
+    let of_user = relation_of(catalog, oid)
+        .map(AsRef::as_ref)
+        .or_else(|| Some(keys::index_of(catalog, oid)?.table))
+        .map(|r| r.schema_name.clone());
+    of_user.or_else(|| {
+        system_relations().find(|(o, ..)| *o == oid).map(|(_, schema, _)| schema.to_owned())
+    })
 }
 
 /// The object id of a table of the system's schemas.
@@ -99,21 +106,38 @@ pub fn system_oid(name: &str) -> Option<i32> {
 
 /// The name of whatever has an object id in `pg_class`, with its schema unless that is searched.
 pub fn name_of(catalog: &Catalog, oid: i32, search_path: &[String]) -> Option<String> {
-    let name = relation_of(catalog, oid).map(|r| r.name.clone()).or_else(|| Some(keys::index_of(catalog, oid)?.name));
-    let name = name.or_else(|| system_relations().find(|(o, ..)| *o == oid).map(|(.., name)| name.to_owned()))?;
-    let schema = schema_of(catalog, oid).filter(|schema| schema != "pg_catalog" && !search_path.contains(schema));
+    let name = relation_of(catalog, oid)
+        .map(|r| r.name.clone())
+        .or_else(|| Some(keys::index_of(catalog, oid)?.name));
+    let name = name.or_else(|| {
+        system_relations().find(|(o, ..)| *o == oid).map(|(.., name)| name.to_owned())
+    })?;
+    let schema = schema_of(catalog, oid)
+        .filter(|schema| schema != "pg_catalog" && !search_path.contains(schema));
     Some(schema.iter().chain([&name]).map(|part| quote_ident(part)).collect::<Vec<_>>().join("."))
 }
 
 /// Namespaces with their object ids.
 pub fn namespaces(catalog: &Catalog) -> Vec<(i32, String)> {
-    let fixed = [(11, "pg_catalog"), (2200, DEFAULT_SCHEMA), (13_283, "information_schema"), (14_000, "eddy_catalog")];
-    let mut all: Vec<(i32, String)> = fixed.into_iter().map(|(oid, name)| (oid, name.to_owned())).collect();
+    let fixed = [
+        (11, "pg_catalog"),
+        (2200, DEFAULT_SCHEMA),
+        (13_283, "information_schema"),
+        (14_000, "eddy_catalog"),
+    ];
+    let mut all: Vec<(i32, String)> =
+        fixed.into_iter().map(|(oid, name)| (oid, name.to_owned())).collect();
     let users = catalog.schemas.iter().filter(|s| s.as_str() != DEFAULT_SCHEMA);
     // Those of temporary tables come and go: the numbers of the others stay.
-    let (temporary, named): (Vec<&String>, Vec<&String>) = users.partition(|s| s.starts_with(TEMPORARY));
+    let (temporary, named): (Vec<&String>, Vec<&String>) =
+        users.partition(|s| s.starts_with(TEMPORARY));
     all.extend(named.into_iter().enumerate().map(|(i, name)| (15_000 + i as i32, name.clone())));
-    all.extend(temporary.into_iter().enumerate().map(|(i, name)| (FIRST_TEMPORARY_OID + i as i32, name.clone())));
+    all.extend(
+        temporary
+            .into_iter()
+            .enumerate()
+            .map(|(i, name)| (FIRST_TEMPORARY_OID + i as i32, name.clone())),
+    );
     all
 }
 
@@ -144,37 +168,53 @@ pub(super) fn visible(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>>
         catalog.is_visible(r.id)
             && !r.is_retired()
             && is_shown(r.kind)
-            && (r.kind != RelationKind::Type || catalog.labels(r.id).is_none() && r.as_domain().is_none())
+            && (r.kind != RelationKind::Type
+                || catalog.labels(r.id).is_none() && r.as_domain().is_none())
     })
 }
 
 pub(super) fn shown(relation: &Relation) -> impl Iterator<Item = (usize, &ColumnDef)> {
-    let composite = relation.columns.first().filter(|_| relation.kind == RelationKind::Type).and_then(|whole| whole.declared.as_ref());
-    composite.map_or(&relation.columns, |of| &of.fields).iter().enumerate().filter(|(_, c)| !c.hidden)
+    let composite = relation
+        .columns
+        .first()
+        .filter(|_| relation.kind == RelationKind::Type)
+        .and_then(|whole| whole.declared.as_ref());
+    composite
+        .map_or(&relation.columns, |of| &of.fields)
+        .iter()
+        .enumerate()
+        .filter(|(_, c)| !c.hidden)
 }
 
 /// A table by its name.
 pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn TableProvider>> {
     let columns = pg_columns::schema(name)?;
-    let for_reader = |make: Box<dyn Fn(&SystemTableContext, &mut SystemRows) -> Result<()> + Send + Sync>| {
+    let for_reader = |make: Box<
+        dyn Fn(&SystemTableContext, &mut SystemRows) -> Result<()> + Send + Sync,
+    >| {
         let ctx = ctx.clone();
         let table = int(system_oid(name).unwrap_or(0));
-        let fixed = builtin::rows(name).cloned().unwrap_or_else(|| RecordBatch::new_empty(columns.clone()));
+        let fixed =
+            builtin::rows(name).cloned().unwrap_or_else(|| RecordBatch::new_empty(columns.clone()));
         LazyTable::extending(fixed, move |rows| {
             make(&ctx, rows)?;
             rows.fill("tableoid", &table)
         })
     };
-    let from_catalog =
-        |make: fn(&Catalog, &mut SystemRows) -> Result<()>| for_reader(Box::new(move |ctx, rows| make(&ctx.view.catalog(), rows)));
+    let from_catalog = |make: fn(&Catalog, &mut SystemRows) -> Result<()>| {
+        for_reader(Box::new(move |ctx, rows| make(&ctx.view.catalog(), rows)))
+    };
     Some(match name {
         "pg_class" => for_reader(Box::new(classes)),
-        "pg_attribute" => for_reader(Box::new(|ctx, rows| attributes(&ctx.view.catalog(), rows).and_then(|()| own_attributes(ctx, rows)))),
+        "pg_attribute" => for_reader(Box::new(|ctx, rows| {
+            attributes(&ctx.view.catalog(), rows).and_then(|()| own_attributes(ctx, rows))
+        })),
         "pg_namespace" => for_reader(Box::new(namespace_rows)),
         "pg_index" => from_catalog(keys::indexes),
-        "pg_constraint" => {
-            from_catalog(|catalog, rows| keys::constraints(catalog, rows).and_then(|()| super::domains::constraints(catalog, rows)))
-        }
+        "pg_constraint" => from_catalog(|catalog, rows| {
+            keys::constraints(catalog, rows)
+                .and_then(|()| super::domains::constraints(catalog, rows))
+        }),
         "pg_attrdef" => from_catalog(defaults),
         "pg_database" => from_catalog(databases),
         "pg_tables" => from_catalog(tables),
@@ -184,7 +224,9 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "pg_foreign_table" => from_catalog(foreign_tables),
         "pg_foreign_server" => from_catalog(foreign_servers),
         "pg_foreign_data_wrapper" => from_catalog(foreign_data_wrappers),
-        "pg_indexes" => for_reader(Box::new(|ctx, rows| keys::definitions(&ctx.view.catalog(), ctx.deparse, rows))),
+        "pg_indexes" => for_reader(Box::new(|ctx, rows| {
+            keys::definitions(&ctx.view.catalog(), ctx.deparse, rows)
+        })),
         "pg_stat_user_indexes" | "pg_stat_all_indexes" => from_catalog(keys::statistics),
         "pg_user" => from_catalog(users),
         "pg_auth_members" => from_catalog(members),
@@ -212,7 +254,9 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
 /// `heap` for what has rows, the method of an index.
 fn access_method(relation: &Relation) -> i32 {
     match relation.kind {
-        RelationKind::Index => relation.index.as_ref().map_or(BTREE, |index| index_methods::oid(&index.details.method)),
+        RelationKind::Index => {
+            relation.index.as_ref().map_or(BTREE, |index| index_methods::oid(&index.details.method))
+        }
         _ if relation.has_job() => 2,
         _ => 0,
     }
@@ -224,12 +268,17 @@ fn options(ctx: &SystemTableContext, relation: &Relation) -> ScalarValue {
         return index_methods::options(&index.details.method);
     }
     let options: Vec<ScalarValue> = (ctx.view_options)(relation).into_iter().map(text).collect();
-    if options.is_empty() { ScalarValue::Null } else { ScalarValue::List(ScalarValue::new_list_nullable(&options, &DataType::Utf8)) }
+    if options.is_empty() {
+        ScalarValue::Null
+    } else {
+        ScalarValue::List(ScalarValue::new_list_nullable(&options, &DataType::Utf8))
+    }
 }
 
 fn classes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
     let catalog = &*ctx.view.catalog();
-    let referenced: std::collections::BTreeSet<_> = visible(catalog).flat_map(|r| &r.rules.foreign_keys).map(|key| key.parent).collect();
+    let referenced: std::collections::BTreeSet<_> =
+        visible(catalog).flat_map(|r| &r.rules.foreign_keys).map(|key| key.parent).collect();
     let namespaces = namespaces(catalog);
     for relation in visible(catalog) {
         let namespace = int(namespace_oid(&namespaces, &relation.schema_name));
@@ -240,17 +289,32 @@ fn classes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
             ("relowner", int(role_oid(catalog, &relation.owner))),
             ("relacl", acl(catalog, &PrivilegeObject::Relation(relation.id))),
             ("relam", int(access_method(relation))),
-            ("reltype", int(if matches!(relation.kind, RelationKind::Index | RelationKind::Sequence) { 0 } else { oid(relation) })),
+            (
+                "reltype",
+                int(if matches!(relation.kind, RelationKind::Index | RelationKind::Sequence) {
+                    0
+                } else {
+                    oid(relation)
+                }),
+            ),
             ("reloptions", options(ctx, relation)),
             ("reloftype", int(0)),
             ("reltuples", ScalarValue::Float64(Some(-1.0))),
             ("relhasindex", has_indexes(catalog, relation)),
             ("relchecks", int(relation.rules.checks.len() as i32)),
             // PostgreSQL checks foreign keys with triggers: its tools look for them only then.
-            ("relhastriggers", flag(!relation.rules.foreign_keys.is_empty() || referenced.contains(&relation.id))),
+            (
+                "relhastriggers",
+                flag(!relation.rules.foreign_keys.is_empty() || referenced.contains(&relation.id)),
+            ),
             ("relpersistence", text(if relation.is_temporary() { "t" } else { "p" })),
             ("relkind", text(relkind(relation.kind))),
-            ("relnatts", int(keys::index_of(catalog, oid(relation)).map_or(shown(relation).count(), |index| index.parts().len()) as i32)),
+            (
+                "relnatts",
+                int(keys::index_of(catalog, oid(relation))
+                    .map_or(shown(relation).count(), |index| index.parts().len())
+                    as i32),
+            ),
             ("relispopulated", flag(true)),
             ("relreplident", text("d")),
         ])?;
@@ -270,7 +334,9 @@ fn classes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
             ])?;
         }
     }
-    for (oid, schema, name) in system_relations().filter(|(_, schema, _)| !ctx.is_standard || *schema != "eddy_catalog") {
+    for (oid, schema, name) in
+        system_relations().filter(|(_, schema, _)| !ctx.is_standard || *schema != "eddy_catalog")
+    {
         rows.push(&[
             ("oid", int(oid)),
             ("relname", text(name)),
@@ -315,9 +381,17 @@ static SYSTEM_RELATIONS: LazyLock<Vec<(i32, &'static str, &'static str)>> = Lazy
     let listed: Vec<&str> = NAMES.iter().chain(BUILTIN_NAMES).copied().collect();
     // Those that are always empty have numbers, too: clients cast their names to regclass.
     let others = pg_columns::catalog().filter(|name| !listed.contains(name));
-    let postgres = listed.iter().copied().chain(others).enumerate().map(|(i, n)| (known(n).unwrap_or(12_000 + i as i32), "pg_catalog", n));
-    let information = super::information::names().enumerate().map(|(i, n)| (13_100 + i as i32, "information_schema", n));
-    let eddy = super::eddy::NAMES.iter().enumerate().map(|(i, n)| (14_100 + i as i32, "eddy_catalog", *n));
+    let postgres = listed
+        .iter()
+        .copied()
+        .chain(others)
+        .enumerate()
+        .map(|(i, n)| (known(n).unwrap_or(12_000 + i as i32), "pg_catalog", n));
+    let information = super::information::names()
+        .enumerate()
+        .map(|(i, n)| (13_100 + i as i32, "information_schema", n));
+    let eddy =
+        super::eddy::NAMES.iter().enumerate().map(|(i, n)| (14_100 + i as i32, "eddy_catalog", *n));
     postgres.chain(information).chain(eddy).collect()
 });
 
@@ -328,8 +402,15 @@ pub(super) fn system_relations() -> impl Iterator<Item = (i32, &'static str, &'s
 fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog).filter(|r| r.index.is_none()) {
         for (number, (position, column)) in shown(relation).enumerate() {
-            let is_required = column.is_required() || relation.has_primary_key() && relation.key.contains(&position);
-            attribute(oid(relation), number, column, is_required && relation.query.is_none(), rows)?;
+            let is_required = column.is_required()
+                || relation.has_primary_key() && relation.key.contains(&position);
+            attribute(
+                oid(relation),
+                number,
+                column,
+                is_required && relation.query.is_none(),
+                rows,
+            )?;
         }
     }
     keys::attributes(catalog, rows)
@@ -337,17 +418,31 @@ fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 
 /// The columns of `eddy_catalog`.
 fn own_attributes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
-    let own = system_relations().filter(|(_, schema, _)| *schema == "eddy_catalog" && !ctx.is_standard);
-    for (oid, table) in own.filter_map(|(oid, _, name)| Some((oid, super::eddy::table(ctx, name)?))) {
+    let own =
+        system_relations().filter(|(_, schema, _)| *schema == "eddy_catalog" && !ctx.is_standard);
+    for (oid, table) in own.filter_map(|(oid, _, name)| Some((oid, super::eddy::table(ctx, name)?)))
+    {
         for (number, field) in table.schema().fields().iter().enumerate() {
-            attribute(oid, number, &ColumnDef::new(field.name(), field.data_type().clone()), false, rows)?;
+            attribute(
+                oid,
+                number,
+                &ColumnDef::new(field.name(), field.data_type().clone()),
+                false,
+                rows,
+            )?;
         }
     }
     Ok(())
 }
 
 /// A row of `pg_attribute`; `number` counts from 0.
-pub(super) fn attribute(of: i32, number: usize, column: &ColumnDef, is_required: bool, rows: &mut SystemRows) -> Result<()> {
+pub(super) fn attribute(
+    of: i32,
+    number: usize,
+    column: &ColumnDef,
+    is_required: bool,
+    rows: &mut SystemRows,
+) -> Result<()> {
     let sql_type = column.sql_type();
     let (type_oid, modifier) = types::identity(column);
     let length = i32::from(sql_type.length());
@@ -375,7 +470,14 @@ pub(super) fn attribute(of: i32, number: usize, column: &ColumnDef, is_required:
 }
 
 pub(super) fn collation(of: &SqlType) -> i32 {
-    if matches!(of.element(), SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Map(_)) { 100 } else { 0 }
+    if matches!(
+        of.element(),
+        SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Map(_)
+    ) {
+        100
+    } else {
+        0
+    }
 }
 
 /// What `pg_type` says of a type's storage: `pg_dump` sets that of a column that differs.
@@ -390,11 +492,19 @@ pub(super) fn storage(type_oid: i32, length: i32) -> &'static str {
 
 fn namespace_rows(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
     let catalog = &*ctx.view.catalog();
-    namespaces(catalog).iter().filter(|(_, name)| !ctx.is_standard || name != "eddy_catalog").try_for_each(|(oid, name)| {
-        let schema = PrivilegeObject::Schema(name.clone());
-        let owner = role_oid(catalog, catalog.owner_of(&schema).unwrap_or(ROOT));
-        rows.push(&[("oid", int(*oid)), ("nspname", text(name)), ("nspowner", int(owner)), ("nspacl", acl(catalog, &schema))])
-    })
+    namespaces(catalog)
+        .iter()
+        .filter(|(_, name)| !ctx.is_standard || name != "eddy_catalog")
+        .try_for_each(|(oid, name)| {
+            let schema = PrivilegeObject::Schema(name.clone());
+            let owner = role_oid(catalog, catalog.owner_of(&schema).unwrap_or(ROOT));
+            rows.push(&[
+                ("oid", int(*oid)),
+                ("nspname", text(name)),
+                ("nspowner", int(owner)),
+                ("nspacl", acl(catalog, &schema)),
+            ])
+        })
 }
 
 /// What is shown as a column's default: that of an identity column is said otherwise.
@@ -436,7 +546,8 @@ pub(super) fn database_oid(catalog: &Catalog, name: &str) -> i32 {
 }
 
 fn databases(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    let created = catalog.databases.iter().map(|(name, database)| (name.as_str(), database.owner.as_str()));
+    let created =
+        catalog.databases.iter().map(|(name, database)| (name.as_str(), database.owner.as_str()));
     [(super::DATABASE, ROOT)].into_iter().chain(created).try_for_each(|(name, owner)| {
         rows.push(&[
             ("oid", int(database_oid(catalog, name))),
@@ -460,8 +571,15 @@ fn has_indexes(catalog: &Catalog, relation: &Relation) -> ScalarValue {
 
 /// `pg_stat_user_tables`: nothing is counted.
 fn table_statistics(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    let mut stored = visible(catalog).filter(|r| matches!(r.kind, RelationKind::Table | RelationKind::MaterializedView));
-    stored.try_for_each(|r| rows.push(&[("relid", int(oid(r))), ("schemaname", text(&r.schema_name)), ("relname", text(&r.name))]))
+    let mut stored = visible(catalog)
+        .filter(|r| matches!(r.kind, RelationKind::Table | RelationKind::MaterializedView));
+    stored.try_for_each(|r| {
+        rows.push(&[
+            ("relid", int(oid(r))),
+            ("schemaname", text(&r.schema_name)),
+            ("relname", text(&r.name)),
+        ])
+    })
 }
 
 fn of_kind(catalog: &Catalog, kind: RelationKind) -> impl Iterator<Item = &Arc<Relation>> {
@@ -518,7 +636,10 @@ fn role_rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
             ("rolcreatedb", is_superuser.clone()),
             ("rolcanlogin", flag(!role.cannot_login)),
             ("rolreplication", flag(false)),
-            ("rolconnlimit", int(role.max_sessions.map_or(-1, |limit| i32::try_from(limit).unwrap_or(i32::MAX)))),
+            (
+                "rolconnlimit",
+                int(role.max_sessions.map_or(-1, |limit| i32::try_from(limit).unwrap_or(i32::MAX))),
+            ),
             ("rolvaliduntil", time(role.valid_until_ms.unwrap_or(0))),
             ("rolbypassrls", is_superuser),
         ])
@@ -539,10 +660,15 @@ fn users(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 
 fn foreign_tables(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for r in of_kind(catalog, RelationKind::Source) {
-        let options = r.spec.iter().flat_map(|s| &s.options).map(|(name, value)| format!("{name}={value}"));
+        let options =
+            r.spec.iter().flat_map(|s| &s.options).map(|(name, value)| format!("{name}={value}"));
         let options: Vec<ScalarValue> = options.map(|o| ScalarValue::Utf8(Some(o))).collect();
         let options = ScalarValue::List(ScalarValue::new_list_nullable(&options, &DataType::Utf8));
-        rows.push(&[("ftrelid", int(oid(r))), ("ftserver", int(server_oid(catalog, r))), ("ftoptions", options)])?;
+        rows.push(&[
+            ("ftrelid", int(oid(r))),
+            ("ftserver", int(server_oid(catalog, r))),
+            ("ftoptions", options),
+        ])?;
     }
     Ok(())
 }
@@ -552,19 +678,28 @@ const WRAPPER_OID: i32 = 16_000;
 
 fn foreign_data_wrappers(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let owner = int(role_oid(catalog, eddyline_protocol::role::ROOT));
-    let row =
-        [("oid", int(WRAPPER_OID)), ("fdwname", text("eddyline")), ("fdwowner", owner), ("fdwhandler", int(0)), ("fdwvalidator", int(0))];
+    let row = [
+        ("oid", int(WRAPPER_OID)),
+        ("fdwname", text("eddyline")),
+        ("fdwowner", owner),
+        ("fdwhandler", int(0)),
+        ("fdwvalidator", int(0)),
+    ];
     of_kind(catalog, RelationKind::Source).take(1).try_for_each(|_| rows.push(&row))
 }
 
 /// A connector is a server, with the OID of its first source.
 fn server_oid(catalog: &Catalog, source: &Relation) -> i32 {
     let connector = |of: &Relation| of.spec.as_ref().map(|spec| spec.connector.clone());
-    of_kind(catalog, RelationKind::Source).find(|other| connector(other) == connector(source)).map_or(0, |first| oid(first))
+    of_kind(catalog, RelationKind::Source)
+        .find(|other| connector(other) == connector(source))
+        .map_or(0, |first| oid(first))
 }
 
 fn foreign_servers(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    for r in of_kind(catalog, RelationKind::Source).filter(|source| server_oid(catalog, source) == oid(source)) {
+    for r in of_kind(catalog, RelationKind::Source)
+        .filter(|source| server_oid(catalog, source) == oid(source))
+    {
         let connector = r.spec.as_ref().map_or("", |s| s.connector.as_str());
         rows.push(&[
             ("oid", int(oid(r))),

@@ -5,7 +5,9 @@ use super::privileges::{acl, role_oid};
 use super::table::{SystemRows, flag, int, text};
 use arrow::datatypes::DataType;
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionLanguage, FunctionReturns, FunctionVolatility, ProceduralDef};
+use eddyline_protocol::function::{
+    ArgumentDef, FunctionDef, FunctionLanguage, FunctionReturns, FunctionVolatility, ProceduralDef,
+};
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::{Result, sql_types};
@@ -34,14 +36,20 @@ fn settings(of: &ProceduralDef) -> ScalarValue {
         FunctionLanguage::Link(url) => format!("link={url}"),
         _ => format!("memory_limit={}MB", of.memory_bytes >> 20),
     };
-    let flags = [(of.is_aggregate, "aggregate=true"), (of.is_batched, "batch=true")].into_iter().filter(|(is_set, _)| *is_set);
-    let all = flags.map(|(_, flag)| flag.to_owned()).chain([place, format!("timeout={}ms", of.timeout_ms)]);
+    let flags = [(of.is_aggregate, "aggregate=true"), (of.is_batched, "batch=true")]
+        .into_iter()
+        .filter(|(is_set, _)| *is_set);
+    let all = flags
+        .map(|(_, flag)| flag.to_owned())
+        .chain([place, format!("timeout={}ms", of.timeout_ms)]);
     list(&Vec::from_iter(all.map(|setting| text(format!("eddyline.{setting}")))), &DataType::Utf8)
 }
 
 /// The languages in use that PostgreSQL lacks.
 pub(super) fn languages(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    let used = std::collections::BTreeSet::from_iter(functions(catalog).map(|(_, function)| language(function)));
+    let used = std::collections::BTreeSet::from_iter(
+        functions(catalog).map(|(_, function)| language(function)),
+    );
     used.into_iter().filter(|(oid, _)| *oid != SQL).try_for_each(|(oid, name)| {
         let is_trusted = flag(name == "javascript");
         rows.push(&[
@@ -57,14 +65,23 @@ pub(super) fn languages(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> 
 pub(super) fn routines(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let namespaces = postgres::namespaces(catalog);
     for (relation, function) in functions(catalog) {
-        let types: Vec<ScalarValue> = function.arguments.iter().map(|a| ScalarValue::UInt32(Some(sql_types::oid(&a.data_type)))).collect();
+        let types: Vec<ScalarValue> = function
+            .arguments
+            .iter()
+            .map(|a| ScalarValue::UInt32(Some(sql_types::oid(&a.data_type))))
+            .collect();
         let result = match &function.returns {
             FunctionReturns::Value(of) => sql_types::oid(of),
             FunctionReturns::Rows(columns) if columns.len() == 1 => sql_types::oid(&columns[0].1),
             FunctionReturns::Rows(_) => RECORD,
         };
-        let names: Vec<ScalarValue> = function.arguments.iter().map(|a| text(a.name.clone().unwrap_or_default())).collect();
-        let names = if function.arguments.iter().any(|a| a.name.is_some()) { list(&names, &DataType::Utf8) } else { ScalarValue::Null };
+        let names: Vec<ScalarValue> =
+            function.arguments.iter().map(|a| text(a.name.clone().unwrap_or_default())).collect();
+        let names = if function.arguments.iter().any(|a| a.name.is_some()) {
+            list(&names, &DataType::Utf8)
+        } else {
+            ScalarValue::Null
+        };
         let volatility = match function.procedural.as_ref().map(|own| own.volatility) {
             Some(FunctionVolatility::Immutable) => "i",
             Some(FunctionVolatility::Volatile) => "v",
@@ -86,7 +103,10 @@ pub(super) fn routines(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
             ("provolatile", text(volatility)),
             ("proparallel", text("s")),
             ("pronargs", int(function.arguments.len() as i32)),
-            ("pronargdefaults", int(function.arguments.iter().filter(|a| a.default.is_some()).count() as i32)),
+            (
+                "pronargdefaults",
+                int(function.arguments.iter().filter(|a| a.default.is_some()).count() as i32),
+            ),
             ("prorettype", ScalarValue::UInt32(Some(result))),
             ("proargtypes", list(&types, &DataType::UInt32)),
             ("proargnames", names),
@@ -108,7 +128,12 @@ fn of(catalog: &Catalog, oid: i32) -> Option<(&Relation, &FunctionDef)> {
 fn listed(arguments: &[ArgumentDef], with_defaults: bool) -> String {
     let one = |a: &ArgumentDef| {
         let name = a.name.iter().map(|name| format!("{name} ")).collect::<String>();
-        let default = a.default.iter().filter(|_| with_defaults).map(|d| format!(" DEFAULT {d}")).collect::<String>();
+        let default = a
+            .default
+            .iter()
+            .filter(|_| with_defaults)
+            .map(|d| format!(" DEFAULT {d}"))
+            .collect::<String>();
         format!("{name}{}{default}", sql_types::sql_name(&a.data_type))
     };
     arguments.iter().map(one).collect::<Vec<_>>().join(", ")
@@ -132,7 +157,10 @@ pub(super) fn result(catalog: &Catalog, oid: i32) -> Option<String> {
         FunctionReturns::Rows(columns) => match columns.as_slice() {
             [(name, of)] if *name == function.name => format!("SETOF {}", sql_types::sql_name(of)),
             _ => {
-                let columns: Vec<String> = columns.iter().map(|(name, of)| format!("{name} {}", sql_types::sql_name(of))).collect();
+                let columns: Vec<String> = columns
+                    .iter()
+                    .map(|(name, of)| format!("{name} {}", sql_types::sql_name(of)))
+                    .collect();
                 format!("TABLE({})", columns.join(", "))
             }
         },

@@ -51,7 +51,10 @@ pub trait SystemState: Send + Sync + 'static {
     }
 
     /// The `freshness` option of a materialized view or sink; the frontend parses it.
-    fn freshness_target(&self, _relation: &Arc<eddyline_protocol::Relation>) -> Option<std::time::Duration> {
+    fn freshness_target(
+        &self,
+        _relation: &Arc<eddyline_protocol::Relation>,
+    ) -> Option<std::time::Duration> {
         None
     }
 
@@ -202,7 +205,8 @@ pub struct DomainRow {
 impl DomainRow {
     /// `last_error` as a user may see it: any job of the domain may have raised it.
     pub fn last_error_for(&self, catalog: &Catalog, user: &str) -> Option<&str> {
-        let is_visible = || self.jobs.iter().all(|job| catalog.may_see_failure(user, (*job).into()));
+        let is_visible =
+            || self.jobs.iter().all(|job| catalog.may_see_failure(user, (*job).into()));
         self.last_error.as_deref().map(|error| if is_visible() { error } else { HIDDEN })
     }
 }

@@ -55,25 +55,43 @@ pub struct StatementCall {
 
 impl StatementStatistics {
     /// Tracks an execution that began at `start`.
-    pub fn call(&self, user: &str, database: &str, shape: &StatementShape, start: clock::Instant) -> StatementCall {
+    pub fn call(
+        &self,
+        user: &str,
+        database: &str,
+        shape: &StatementShape,
+        start: clock::Instant,
+    ) -> StatementCall {
         let mut entries = self.0.lock();
         if entries.len() > MAX_STATEMENTS {
             let idle = entries.iter().filter(|(_, entry)| Arc::strong_count(entry) == 1);
-            let mut by_time = Vec::from_iter(idle.map(|(key, entry)| (entry.totals.lock().total, *key)));
+            let mut by_time =
+                Vec::from_iter(idle.map(|(key, entry)| (entry.totals.lock().total, *key)));
             by_time.sort_by(|a, b| a.0.total_cmp(&b.0));
             by_time.iter().take(MAX_STATEMENTS / 10).for_each(|(_, key)| drop(entries.remove(key)));
         }
         let key = entries.hasher().hash_one((user, database, shape.id));
-        let new =
-            || Arc::new(StatementEntry { user: user.into(), database: database.into(), shape: shape.clone(), totals: Mutex::default() });
-        StatementCall { entry: entries.entry(key).or_insert_with(new).clone(), start, rows: Some(0) }
+        let new = || {
+            Arc::new(StatementEntry {
+                user: user.into(),
+                database: database.into(),
+                shape: shape.clone(),
+                totals: Mutex::default(),
+            })
+        };
+        StatementCall {
+            entry: entries.entry(key).or_insert_with(new).clone(),
+            start,
+            rows: Some(0),
+        }
     }
 }
 
 impl Drop for StatementCall {
     fn drop(&mut self) {
         let Some(rows) = self.rows else { return };
-        let (time, mut totals) = (self.start.elapsed().as_secs_f64() * 1e3, self.entry.totals.lock());
+        let (time, mut totals) =
+            (self.start.elapsed().as_secs_f64() * 1e3, self.entry.totals.lock());
         *totals = StatementTotals {
             calls: totals.calls + 1,
             rows: totals.rows + rows,
@@ -87,7 +105,11 @@ impl Drop for StatementCall {
 
 pub(super) fn rows(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
     let catalog = ctx.view.catalog();
-    let entries = ctx.system.statements().map(|all| Vec::from_iter(all.0.lock().values().cloned())).unwrap_or_default();
+    let entries = ctx
+        .system
+        .statements()
+        .map(|all| Vec::from_iter(all.0.lock().values().cloned()))
+        .unwrap_or_default();
     for entry in entries.iter().filter(|entry| ctx.may_see_role(&catalog, &entry.user)) {
         let totals = *entry.totals.lock();
         if totals.calls == 0 {
@@ -106,7 +128,10 @@ pub(super) fn rows(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()
             ("min_exec_time", totals.min.into()),
             ("max_exec_time", totals.max.into()),
             ("mean_exec_time", mean.into()),
-            ("stddev_exec_time", (totals.squares / totals.calls as f64 - mean * mean).max(0.0).sqrt().into()),
+            (
+                "stddev_exec_time",
+                (totals.squares / totals.calls as f64 - mean * mean).max(0.0).sqrt().into(),
+            ),
             // As with `track_planning = off`. Tools add this time to the other.
             ("plans", 0i64.into()),
             ("total_plan_time", 0f64.into()),
@@ -118,10 +143,15 @@ pub(super) fn rows(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()
 pub(super) fn reset_function(ctx: SystemTableContext) -> ScalarUDF {
     super::functions::volatile("pg_stat_statements_reset", DataType::Utf8, move |arguments| {
         if !ctx.view.catalog().is_superuser(&ctx.user) {
-            return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "permission denied for function pg_stat_statements_reset"));
+            return Err(Error::user(
+                SqlState::INSUFFICIENT_PRIVILEGE,
+                "permission denied for function pg_stat_statements_reset",
+            ));
         }
         if !arguments.is_empty() {
-            return Err(Error::unsupported("pg_stat_statements_reset() with arguments is not supported"));
+            return Err(Error::unsupported(
+                "pg_stat_statements_reset() with arguments is not supported",
+            ));
         }
         ctx.system.statements().into_iter().for_each(|all| all.0.lock().clear());
         Ok(Some(text("")))

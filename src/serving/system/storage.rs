@@ -50,7 +50,8 @@ pub(super) async fn compactions(system: Arc<dyn SystemState>) -> Result<Vec<Comp
 
 pub(super) async fn object_store(system: Arc<dyn SystemState>) -> Result<Vec<ObjectStoreRow>> {
     let mut rows = Vec::new();
-    let hit_rate = |hits: u64, misses: u64| (hits + misses > 0).then(|| hits as f64 / (hits + misses) as f64);
+    let hit_rate =
+        |hits: u64, misses: u64| (hits + misses > 0).then(|| hits as f64 / (hits + misses) as f64);
     for (node, stats) in system.store_stats().await {
         let requests = stats.requests;
         let disk = stats.disk_cache.unwrap_or_default();
@@ -86,7 +87,9 @@ pub(super) async fn object_store(system: Arc<dyn SystemState>) -> Result<Vec<Obj
 pub(super) async fn backups(system: Arc<dyn SystemState>) -> Result<Vec<BackupsRow>> {
     let mut rows = Vec::new();
     // The detail names the store's endpoint, which not every reader may know.
-    for backup in system.backups().await.map_err(|error| eddyline_types::Error::new(error.kind(), error.sqlstate(), error.message()))? {
+    for backup in system.backups().await.map_err(|error| {
+        eddyline_types::Error::new(error.kind(), error.sqlstate(), error.message())
+    })? {
         rows.push(BackupsRow {
             name: backup.name,
             kind: if backup.is_automatic { "automatic" } else { "manual" }.into(),

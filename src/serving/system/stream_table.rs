@@ -34,7 +34,10 @@ impl PartitionStream for OpenedPartition {
     }
 
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
-        Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), (self.open)().map_err(into_datafusion)))
+        Box::pin(RecordBatchStreamAdapter::new(
+            self.schema.clone(),
+            (self.open)().map_err(into_datafusion),
+        ))
     }
 }
 
@@ -43,7 +46,12 @@ pub fn stream_table(schema: SchemaRef, open: OpenRows) -> Result<Arc<dyn TableSo
     stream_provider(schema, open).map(provider_as_source)
 }
 
-pub(super) fn stream_provider(schema: SchemaRef, open: OpenRows) -> Result<Arc<dyn datafusion::catalog::TableProvider>> {
-    let table = StreamingTable::try_new(schema.clone(), vec![Arc::new(OpenedPartition { schema, open })]).map_err(from_datafusion)?;
+pub(super) fn stream_provider(
+    schema: SchemaRef,
+    open: OpenRows,
+) -> Result<Arc<dyn datafusion::catalog::TableProvider>> {
+    let table =
+        StreamingTable::try_new(schema.clone(), vec![Arc::new(OpenedPartition { schema, open })])
+            .map_err(from_datafusion)?;
     Ok(Arc::new(table))
 }

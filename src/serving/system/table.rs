@@ -35,17 +35,30 @@ impl std::fmt::Debug for LazyTable {
 
 impl LazyTable {
     /// A table with this schema whose rows `make` pushes.
-    pub fn provider(schema: SchemaRef, make: impl Fn(&mut SystemRows) -> Result<()> + Send + Sync + 'static) -> Arc<dyn TableProvider> {
+    pub fn provider(
+        schema: SchemaRef,
+        make: impl Fn(&mut SystemRows) -> Result<()> + Send + Sync + 'static,
+    ) -> Arc<dyn TableProvider> {
         Self::extending(RecordBatch::new_empty(schema), make)
     }
 
     /// A table of fixed rows, followed by those that `make` pushes.
-    pub fn extending(fixed: RecordBatch, make: impl Fn(&mut SystemRows) -> Result<()> + Send + Sync + 'static) -> Arc<dyn TableProvider> {
-        Arc::new(LazyTable { fixed, make: Arc::new(move |mut rows| Box::pin(std::future::ready(make(&mut rows).map(|()| rows)))) })
+    pub fn extending(
+        fixed: RecordBatch,
+        make: impl Fn(&mut SystemRows) -> Result<()> + Send + Sync + 'static,
+    ) -> Arc<dyn TableProvider> {
+        Arc::new(LazyTable {
+            fixed,
+            make: Arc::new(move |mut rows| {
+                Box::pin(std::future::ready(make(&mut rows).map(|()| rows)))
+            }),
+        })
     }
 
     /// A table of the structs that `make` pushes.
-    pub(super) fn of_rows<R: SystemRow>(make: impl Fn(&mut Vec<R>) + Send + Sync + 'static) -> Arc<dyn TableProvider> {
+    pub(super) fn of_rows<R: SystemRow>(
+        make: impl Fn(&mut Vec<R>) + Send + Sync + 'static,
+    ) -> Arc<dyn TableProvider> {
         Self::provider(R::schema(), move |rows| {
             let mut made = Vec::new();
             make(&mut made);
@@ -55,7 +68,9 @@ impl LazyTable {
     }
 
     /// The same for rows that need I/O.
-    pub(super) fn of_fetched_rows<R: SystemRow + 'static, F>(fetch: impl Fn() -> F + Send + Sync + 'static) -> Arc<dyn TableProvider>
+    pub(super) fn of_fetched_rows<R: SystemRow + 'static, F>(
+        fetch: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Arc<dyn TableProvider>
     where
         F: Future<Output = Result<Vec<R>>> + Send + 'static,
     {
@@ -88,7 +103,8 @@ impl TableProvider for LazyTable {
     ) -> DfResult<Arc<dyn ExecutionPlan>> {
         let rows = (self.make)(SystemRows::new(self.schema())).await.map_err(into_datafusion)?;
         let batch = rows.finish().map_err(into_datafusion)?;
-        let batches = if self.fixed.num_rows() == 0 { vec![batch] } else { vec![self.fixed.clone(), batch] };
+        let batches =
+            if self.fixed.num_rows() == 0 { vec![batch] } else { vec![self.fixed.clone(), batch] };
         Ok(MemorySourceConfig::try_new_exec(&[batches], self.schema(), projection.cloned())?)
     }
 }
@@ -156,13 +172,18 @@ impl SystemRows {
     fn extend(&mut self, rows: Vec<impl SystemRow>) {
         self.count += rows.len();
         for row in rows {
-            self.columns.iter_mut().zip(row.into_values()).for_each(|(column, value)| column.push(value));
+            self.columns
+                .iter_mut()
+                .zip(row.into_values())
+                .for_each(|(column, value)| column.push(value));
         }
     }
 
     /// Gives all rows the same value in a column.
     pub fn fill(&mut self, name: &str, value: &ScalarValue) -> Result<()> {
-        for (field, column) in self.schema.fields().iter().zip(&mut self.columns).filter(|(f, _)| f.name() == name) {
+        for (field, column) in
+            self.schema.fields().iter().zip(&mut self.columns).filter(|(f, _)| f.name() == name)
+        {
             column.fill(fit(value, field)?);
         }
         Ok(())
@@ -173,7 +194,9 @@ impl SystemRows {
         for (column, field) in self.columns.into_iter().zip(self.schema.fields()) {
             arrays.push(match column.is_empty() {
                 true => arrow::array::new_empty_array(field.data_type()),
-                false => ScalarValue::iter_to_array(column).map_err(crate::failure::from_datafusion)?,
+                false => {
+                    ScalarValue::iter_to_array(column).map_err(crate::failure::from_datafusion)?
+                }
             });
         }
         let options = RecordBatchOptions::new().with_row_count(Some(self.count));
@@ -182,8 +205,11 @@ impl SystemRows {
 }
 
 fn missing(field: &Field) -> Result<ScalarValue> {
-    let value =
-        if field.is_nullable() { ScalarValue::try_new_null(field.data_type()) } else { ScalarValue::new_default(field.data_type()) };
+    let value = if field.is_nullable() {
+        ScalarValue::try_new_null(field.data_type())
+    } else {
+        ScalarValue::new_default(field.data_type())
+    };
     value.map_err(|e| Error::internal(format!("column {} has no default: {e}", field.name())))
 }
 
@@ -191,12 +217,19 @@ fn fit(value: &ScalarValue, field: &Field) -> Result<ScalarValue> {
     if value.data_type() == *field.data_type() {
         return Ok(value.clone());
     }
-    value.cast_to(field.data_type()).map_err(|e| Error::internal(format!("column {}: {e}", field.name())))
+    value
+        .cast_to(field.data_type())
+        .map_err(|e| Error::internal(format!("column {}: {e}", field.name())))
 }
 
 /// A schema of nullable columns: `name type` with the types that system tables use.
 pub fn schema(columns: &[(&str, DataType)]) -> SchemaRef {
-    Arc::new(Schema::new(columns.iter().map(|(name, data_type)| Field::new(*name, data_type.clone(), true)).collect::<Vec<_>>()))
+    Arc::new(Schema::new(
+        columns
+            .iter()
+            .map(|(name, data_type)| Field::new(*name, data_type.clone(), true))
+            .collect::<Vec<_>>(),
+    ))
 }
 
 /// `timestamp with time zone`.

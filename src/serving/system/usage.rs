@@ -5,7 +5,10 @@ use super::eddy_rows::{HistoryRow, UsageRow};
 use super::row::SystemRow;
 use super::table::LazyTable;
 use crate::health::MinuteSummary;
-use arrow::array::{ArrayRef, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow::array::{
+    ArrayRef, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray,
+    TimestampMicrosecondArray,
+};
 use datafusion::catalog::TableProvider;
 use eddyline_protocol::Relation;
 use eddyline_types::Result;
@@ -19,7 +22,8 @@ fn rounded(rate: f64) -> f64 {
 pub(super) fn usage(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::of_rows(move |rows| {
         let Some(monitor) = ctx.system.monitor() else { return };
-        for relation in ctx.view.catalog().relations.values().filter(|relation| relation.has_job()) {
+        for relation in ctx.view.catalog().relations.values().filter(|relation| relation.has_job())
+        {
             let usage = monitor.usage(relation.id);
             let bottleneck = usage.bottleneck.as_ref();
             rows.push(UsageRow {
@@ -43,9 +47,11 @@ pub(super) fn usage(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
 /// It can have a million rows, so it is streamed, and built by column.
 pub(super) fn history(ctx: SystemTableContext) -> Result<Arc<dyn TableProvider>> {
     let open = move || {
-        let (system, relations) = (ctx.system.clone(), Vec::from_iter(ctx.view.catalog().relations.values().cloned()));
-        let batches =
-            relations.into_iter().filter_map(move |relation| Some(history_of(&relation, &system.monitor()?.minutes(relation.id))));
+        let (system, relations) =
+            (ctx.system.clone(), Vec::from_iter(ctx.view.catalog().relations.values().cloned()));
+        let batches = relations.into_iter().filter_map(move |relation| {
+            Some(history_of(&relation, &system.monitor()?.minutes(relation.id)))
+        });
         futures::stream::iter(batches).boxed()
     };
     super::stream_table::stream_provider(HistoryRow::schema(), Box::new(open))
@@ -53,10 +59,17 @@ pub(super) fn history(ctx: SystemTableContext) -> Result<Arc<dyn TableProvider>>
 
 fn history_of(relation: &Relation, minutes: &[(u32, MinuteSummary)]) -> Result<RecordBatch> {
     let summaries = || minutes.iter().map(|(_, summary)| summary);
-    let counts = |of: fn(&MinuteSummary) -> u64| Arc::new(Int64Array::from_iter_values(summaries().map(|summary| of(summary) as i64)));
-    let rates =
-        |of: fn(&MinuteSummary) -> f32| Arc::new(Float64Array::from_iter_values(summaries().map(|summary| rounded(of(summary).into()))));
-    let times = TimestampMicrosecondArray::from_iter_values(minutes.iter().map(|(minute, _)| i64::from(*minute) * 60_000_000));
+    let counts = |of: fn(&MinuteSummary) -> u64| {
+        Arc::new(Int64Array::from_iter_values(summaries().map(|summary| of(summary) as i64)))
+    };
+    let rates = |of: fn(&MinuteSummary) -> f32| {
+        Arc::new(Float64Array::from_iter_values(
+            summaries().map(|summary| rounded(of(summary).into())),
+        ))
+    };
+    let times = TimestampMicrosecondArray::from_iter_values(
+        minutes.iter().map(|(minute, _)| i64::from(*minute) * 60_000_000),
+    );
     let columns: Vec<ArrayRef> = vec![
         Arc::new(Int32Array::from_value(relation.id.0 as i32, minutes.len())),
         Arc::new(StringArray::from_iter_values(summaries().map(|_| &relation.name))),

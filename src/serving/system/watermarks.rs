@@ -40,10 +40,12 @@ pub struct WatermarkRow {
 /// The watermarks of all running jobs.
 pub fn watermark_rows(catalog: &Catalog, shards: &[ShardRow]) -> Vec<WatermarkRow> {
     let mut merged = BTreeMap::new();
-    for (job, status) in
-        shards.iter().flat_map(|shard| shard.parts.iter().flat_map(|part| &part.watermarks).map(|status| (shard.job, status)))
-    {
-        let (time, holder, late_rows) = merged.entry((job, status.label.relation, status.label.column)).or_insert((ENDED, None, 0));
+    for (job, status) in shards.iter().flat_map(|shard| {
+        shard.parts.iter().flat_map(|part| &part.watermarks).map(|status| (shard.job, status))
+    }) {
+        let (time, holder, late_rows) = merged
+            .entry((job, status.label.relation, status.label.column))
+            .or_insert((ENDED, None, 0));
         if status.time < *time || status.time == *time && holder.is_none() {
             (*time, *holder) = (status.time, status.holder.as_ref());
         }
@@ -51,8 +53,10 @@ pub fn watermark_rows(catalog: &Catalog, shards: &[ShardRow]) -> Vec<WatermarkRo
     }
     let mut rows = Vec::new();
     for ((job, relation, column), (time, holder, late_rows)) in merged {
-        let Some((relation, column)) =
-            catalog.relations.get(&relation).and_then(|relation| Some((relation, relation.columns.get(column)?)))
+        let Some((relation, column)) = catalog
+            .relations
+            .get(&relation)
+            .and_then(|relation| Some((relation, relation.columns.get(column)?)))
         else {
             continue;
         };
@@ -67,7 +71,9 @@ pub fn watermark_rows(catalog: &Catalog, shards: &[ShardRow]) -> Vec<WatermarkRo
             Some(_) => "active",
             None => "idle",
         };
-        let held_by = holder.and_then(|holder| Some((catalog.relations.get(&holder.relation)?.name.clone(), holder.split.to_string())));
+        let held_by = holder.and_then(|holder| {
+            Some((catalog.relations.get(&holder.relation)?.name.clone(), holder.split.to_string()))
+        });
         let micros = value.zip(unit).and_then(|(value, unit)| value.checked_mul(unit));
         rows.push(WatermarkRow {
             job,
@@ -96,11 +102,19 @@ pub(super) fn table(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
         for row in watermark_rows(&catalog, &ctx.system.shards()) {
             // A watermark is a value of a column upstream.
             let is_visible = catalog.may_see_failure(&ctx.user, row.job.into());
-            let row = if is_visible { row } else { WatermarkRow { value: None, micros: None, held_by: None, ..row } };
+            let row = if is_visible {
+                row
+            } else {
+                WatermarkRow { value: None, micros: None, held_by: None, ..row }
+            };
             let (held_by, split) = row.held_by.clone().unzip();
             rows.push(WatermarksRow {
                 job: row.job.0 as i32,
-                name: catalog.relations.get(&row.job.into()).map(|relation| &relation.name).map(Into::into),
+                name: catalog
+                    .relations
+                    .get(&row.job.into())
+                    .map(|relation| &relation.name)
+                    .map(Into::into),
                 relation: row.relation.clone(),
                 column_name: row.column.clone(),
                 watermark: TimestampValue(row.micros),

@@ -6,7 +6,10 @@
 use super::keys::KeySpec;
 use super::rows::altered;
 use super::spilled::SpilledChanges;
-use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{
+    Array, ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions,
+    UInt32Array,
+};
 use arrow::compute::{concat_batches, interleave};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::catalog::ROW_ID;
@@ -52,19 +55,37 @@ impl WriteSet {
     }
 
     /// Adds what a statement changes.
-    pub fn add(&mut self, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges) -> Result<()> {
+    pub fn add(
+        &mut self,
+        relation: &Arc<Relation>,
+        desc: &TableDesc,
+        changes: &DmlChanges,
+    ) -> Result<()> {
         let table = self.table_mut(relation, desc)?;
         table.with_row_ids(changes)?.iter().try_for_each(|chunk| table.add_rows(chunk))
     }
 
-    fn table_mut(&mut self, relation: &Arc<Relation>, desc: &TableDesc) -> Result<&mut TableWriteSet> {
-        let table = self.tables.entry(relation.id).or_insert_with(|| Arc::new(TableWriteSet::new(relation.clone(), desc.clone())));
+    fn table_mut(
+        &mut self,
+        relation: &Arc<Relation>,
+        desc: &TableDesc,
+    ) -> Result<&mut TableWriteSet> {
+        let table = self
+            .tables
+            .entry(relation.id)
+            .or_insert_with(|| Arc::new(TableWriteSet::new(relation.clone(), desc.clone())));
         TableWriteSet::fit(table, relation)?;
         Ok(Arc::make_mut(table))
     }
 
     /// Adds changes, and moves all rows to temporary files.
-    pub async fn add_spilled(&mut self, store: &Store, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges) -> Result<()> {
+    pub async fn add_spilled(
+        &mut self,
+        store: &Store,
+        relation: &Arc<Relation>,
+        desc: &TableDesc,
+        changes: &DmlChanges,
+    ) -> Result<()> {
         self.table_mut(relation, desc)?.spill(store, changes).await?;
         for table in self.tables.values_mut().filter(|table| table.bytes > 0) {
             Arc::make_mut(table).spill(store, &DmlChanges::default()).await?;
@@ -75,7 +96,13 @@ impl WriteSet {
     /// If any table has spilled rows, removes and returns the changes of all.
     pub async fn take_spilled(&mut self) -> Result<Vec<(ObjectId, SpilledChanges)>> {
         let mut all = Vec::new();
-        let Some(store) = self.tables.values().find_map(|table| Some(table.spilled.as_ref()?.rows.store().clone())) else { return Ok(all) };
+        let Some(store) = self
+            .tables
+            .values()
+            .find_map(|table| Some(table.spilled.as_ref()?.rows.store().clone()))
+        else {
+            return Ok(all);
+        };
         for (id, table) in std::mem::take(&mut self.tables) {
             let mut table = Arc::unwrap_or_clone(table);
             Box::pin(table.spill(&store, &DmlChanges::default())).await?;
@@ -86,7 +113,9 @@ impl WriteSet {
 
     /// Pads the rows for columns that were added since.
     pub fn fit(&mut self, catalog: &Catalog) -> Result<()> {
-        self.tables.iter_mut().try_for_each(|(id, table)| catalog.relations.get(id).map_or(Ok(()), |now| TableWriteSet::fit(table, now)))
+        self.tables.iter_mut().try_for_each(|(id, table)| {
+            catalog.relations.get(id).map_or(Ok(()), |now| TableWriteSet::fit(table, now))
+        })
     }
 
     /// Discards a table's changes.
@@ -148,7 +177,8 @@ pub(crate) fn row_id_column(relation: &Relation) -> Option<usize> {
 
 impl TableWriteSet {
     fn new(relation: Arc<Relation>, desc: TableDesc) -> Self {
-        let columns: Vec<ColumnDef> = relation.columns.iter().map(|c| ColumnDef { nullable: true, ..c.clone() }).collect();
+        let columns: Vec<ColumnDef> =
+            relation.columns.iter().map(|c| ColumnDef { nullable: true, ..c.clone() }).collect();
         let schema = initial_default::stored_schema(&columns);
         let (left, batches, additions) = (BTreeMap::new(), Vec::new(), Vec::new());
         TableWriteSet {
@@ -168,15 +198,21 @@ impl TableWriteSet {
 
     /// See [`WriteSet::fit`].
     pub(crate) fn fit(this: &mut Arc<Self>, relation: &Arc<Relation>) -> Result<()> {
-        let more = relation.columns.get(this.relation.columns.len()..).ok_or_else(|| altered(relation))?;
+        let more =
+            relation.columns.get(this.relation.columns.len()..).ok_or_else(|| altered(relation))?;
         if more.is_empty() {
             return Ok(());
         }
         let this = Arc::make_mut(this);
         let schema = TableWriteSet::new(relation.clone(), this.desc.clone()).schema;
         for (batch, _) in &mut this.batches {
-            let added = schema.fields()[batch.num_columns()..].iter().map(|field| initial_default::column(field, batch.num_rows()));
-            *batch = RecordBatch::try_new(schema.clone(), batch.columns().iter().cloned().map(Ok).chain(added).collect::<Result<_>>()?)?;
+            let added = schema.fields()[batch.num_columns()..]
+                .iter()
+                .map(|field| initial_default::column(field, batch.num_rows()));
+            *batch = RecordBatch::try_new(
+                schema.clone(),
+                batch.columns().iter().cloned().map(Ok).chain(added).collect::<Result<_>>()?,
+            )?;
         }
         this.spilled.iter_mut().for_each(|spilled| spilled.rows.widen(schema.clone()));
         (this.relation, this.schema) = (relation.clone(), schema);
@@ -187,12 +223,19 @@ impl TableWriteSet {
     pub(super) fn candidates(&self, spec: &KeySpec, values: &BinaryArray) -> Result<Vec<Vec<u8>>> {
         let mut secondary = self.secondary.lock();
         let (entered, map) = secondary.maps.entry(spec.map_name()).or_default();
-        if let Some((batch, row)) = self.additions.get(self.serials.partition_point(|serial| serial <= entered)) {
-            let (first, later) = (&self.batches[*batch as usize].0, &self.batches[*batch as usize + 1..]);
+        if let Some((batch, row)) =
+            self.additions.get(self.serials.partition_point(|serial| serial <= entered))
+        {
+            let (first, later) =
+                (&self.batches[*batch as usize].0, &self.batches[*batch as usize + 1..]);
             let new = first.slice(*row as usize, first.num_rows() - *row as usize);
             for rows in std::iter::once(&new).chain(later.iter().map(|(rows, _)| rows)) {
-                for (value, key) in spec.values(rows)?.bytes.iter().zip(keys_of(&self.desc, rows)?.iter()) {
-                    value.zip(key).into_iter().for_each(|(value, key)| map.entry(value.to_vec()).or_default().push(key.to_vec()));
+                for (value, key) in
+                    spec.values(rows)?.bytes.iter().zip(keys_of(&self.desc, rows)?.iter())
+                {
+                    value.zip(key).into_iter().for_each(|(value, key)| {
+                        map.entry(value.to_vec()).or_default().push(key.to_vec())
+                    });
                 }
             }
             *entered = self.serials.last().copied().unwrap_or_default();
@@ -202,16 +245,33 @@ impl TableWriteSet {
 
     async fn spill(&mut self, store: &Store, changes: &DmlChanges) -> Result<()> {
         let all: Vec<usize> = (0..self.relation.columns.len()).collect();
-        let (gone, stay): (Vec<WriteSetEntry>, Vec<WriteSetEntry>) = self.left.values().partition(|entry| entry.is_gone);
-        let mut batches = vec![(self.gather(&gone, &all)?, true), (self.gather(&stay, &all)?, false)];
-        batches.extend(self.with_row_ids(changes)?.iter().map(|chunk| (chunk.batch().clone(), !chunk.is_empty() && chunk.weight(0) < 0)));
+        let (gone, stay): (Vec<WriteSetEntry>, Vec<WriteSetEntry>) =
+            self.left.values().partition(|entry| entry.is_gone);
+        let mut batches =
+            vec![(self.gather(&gone, &all)?, true), (self.gather(&stay, &all)?, false)];
+        batches.extend(
+            self.with_row_ids(changes)?
+                .iter()
+                .map(|chunk| (chunk.batch().clone(), !chunk.is_empty() && chunk.weight(0) < 0)),
+        );
         batches.retain(|(rows, _)| rows.num_rows() > 0);
-        let keyed = |(rows, are_tombstones)| Ok(KeyedRows { keys: keys_of(&self.desc, &rows)?, rows, are_tombstones });
+        let keyed = |(rows, are_tombstones)| {
+            Ok(KeyedRows { keys: keys_of(&self.desc, &rows)?, rows, are_tombstones })
+        };
         let batches = batches.into_iter().map(keyed).collect::<Result<_>>()?;
-        let empty = || SpilledChanges::new(&self.relation, SpilledRows::new(store, Some(self.desc.id), self.schema.clone()));
+        let empty = || {
+            SpilledChanges::new(
+                &self.relation,
+                SpilledRows::new(store, Some(self.desc.id), self.schema.clone()),
+            )
+        };
         self.spilled.get_or_insert_with(empty).rows.add(batches).await?;
         let spilled = self.spilled.take();
-        *self = TableWriteSet { spilled, next_row_id: self.next_row_id, ..TableWriteSet::new(self.relation.clone(), self.desc.clone()) };
+        *self = TableWriteSet {
+            spilled,
+            next_row_id: self.next_row_id,
+            ..TableWriteSet::new(self.relation.clone(), self.desc.clone())
+        };
         Ok(())
     }
 
@@ -228,12 +288,17 @@ impl TableWriteSet {
             if let Some(position) = row_id_column(&self.relation) {
                 let first = self.next_row_id;
                 self.next_row_id += chunk.num_rows() as i64;
-                columns.insert(position, Arc::new(Int64Array::from_iter_values(first..self.next_row_id)));
+                columns.insert(
+                    position,
+                    Arc::new(Int64Array::from_iter_values(first..self.next_row_id)),
+                );
             }
             chunks.push(chunk.with_columns(self.schema.clone(), columns)?);
         }
         // The new rows of an UPDATE that keeps its keys would only overwrite its deletes.
-        let is_kept = |(old, new): (&Chunk, &Chunk)| self.desc.key.iter().all(|key| old.column(key.column) == new.column(key.column));
+        let is_kept = |(old, new): (&Chunk, &Chunk)| {
+            self.desc.key.iter().all(|key| old.column(key.column) == new.column(key.column))
+        };
         let (old, new) = changes.changes.split_at(changes.changes.len() / 2);
         for chunk in if old.iter().zip(new).all(is_kept) { new } else { &changes.changes } {
             chunks.push(chunk.with_columns(self.schema.clone(), chunk.batch().columns().to_vec())?);
@@ -245,7 +310,8 @@ impl TableWriteSet {
         let rows = chunk.num_rows();
         let batch = chunk.batch().clone();
         let keys = keys_of(&self.desc, &batch)?;
-        let row_ids = row_id_column(&self.relation).and_then(|c| batch.column(c).as_any().downcast_ref::<Int64Array>().cloned());
+        let row_ids = row_id_column(&self.relation)
+            .and_then(|c| batch.column(c).as_any().downcast_ref::<Int64Array>().cloned());
         let addition = self.additions.len() as u32;
         for i in 0..rows {
             let is_gone = chunk.weight(i) < 0;
@@ -253,7 +319,10 @@ impl TableWriteSet {
             if is_gone && is_new && self.spilled.is_none() {
                 self.left.remove(keys.value(i));
             } else {
-                self.left.insert(keys.value(i).to_vec(), WriteSetEntry { addition, row: i as u32, is_gone });
+                self.left.insert(
+                    keys.value(i).to_vec(),
+                    WriteSetEntry { addition, row: i as u32, is_gone },
+                );
             }
         }
         self.bytes += slice_bytes(&batch) + keys.values().len();
@@ -299,12 +368,17 @@ impl TableWriteSet {
             })
             .collect();
         let column = |c: &usize| -> Result<ArrayRef> {
-            let arrays: Vec<&dyn Array> = self.batches.iter().map(|(b, _)| b.column(*c).as_ref()).collect();
+            let arrays: Vec<&dyn Array> =
+                self.batches.iter().map(|(b, _)| b.column(*c).as_ref()).collect();
             Ok(interleave(&arrays, &places)?)
         };
         let arrays = columns.iter().map(column).collect::<Result<Vec<_>>>()?;
         let schema = Arc::new(self.schema.project(columns)?);
-        Ok(RecordBatch::try_new_with_options(schema, arrays, &RecordBatchOptions::new().with_row_count(Some(rows.len())))?)
+        Ok(RecordBatch::try_new_with_options(
+            schema,
+            arrays,
+            &RecordBatchOptions::new().with_row_count(Some(rows.len())),
+        )?)
     }
 
     /// Which of some stored keys the block has not touched.
@@ -313,17 +387,26 @@ impl TableWriteSet {
     }
 
     /// The transaction's live rows in the given key ranges.
-    pub fn rows_in(&self, ranges: &[(Bound<Vec<u8>>, Bound<Vec<u8>>)], columns: &[usize]) -> Result<RecordBatch> {
+    pub fn rows_in(
+        &self,
+        ranges: &[(Bound<Vec<u8>>, Bound<Vec<u8>>)],
+        columns: &[usize],
+    ) -> Result<RecordBatch> {
         let mut found = Vec::new();
         for (start, end) in ranges {
             let is_empty = match (start, end) {
                 (Bound::Included(s), Bound::Included(e)) => s > e,
-                (Bound::Included(s) | Bound::Excluded(s), Bound::Included(e) | Bound::Excluded(e)) => s >= e,
+                (
+                    Bound::Included(s) | Bound::Excluded(s),
+                    Bound::Included(e) | Bound::Excluded(e),
+                ) => s >= e,
                 (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
             };
             if !is_empty {
                 let range = (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
-                found.extend(self.left.range::<[u8], _>(range).map(|(_, left)| *left).filter(|l| !l.is_gone));
+                found.extend(
+                    self.left.range::<[u8], _>(range).map(|(_, left)| *left).filter(|l| !l.is_gone),
+                );
             }
         }
         self.gather(&found, columns)
@@ -338,32 +421,52 @@ impl TableWriteSet {
     fn to_dml(&self) -> Result<DmlChanges> {
         let row_id = row_id_column(&self.relation);
         let all: Vec<usize> = (0..self.relation.columns.len()).collect();
-        let (gone, stay): (Vec<WriteSetEntry>, Vec<WriteSetEntry>) = self.left.values().partition(|l| l.is_gone);
-        let mut changes = if gone.is_empty() { Vec::new() } else { weighted(&self.gather(&gone, &all)?, -1)? };
+        let (gone, stay): (Vec<WriteSetEntry>, Vec<WriteSetEntry>) =
+            self.left.values().partition(|l| l.is_gone);
+        let mut changes =
+            if gone.is_empty() { Vec::new() } else { weighted(&self.gather(&gone, &all)?, -1)? };
         let rows = self.gather(&stay, &all)?;
         let Some(row_id) = row_id else {
             // A new row replaces the one with its key.
             return Ok(DmlChanges::new(weighted(&rows, 1)?, changes));
         };
-        let ids = rows.column(row_id).as_any().downcast_ref::<Int64Array>().ok_or_else(|| Error::internal("row IDs are not integers"))?;
-        let (new, old): (Vec<u32>, Vec<u32>) = (0..rows.num_rows() as u32).partition(|i| ids.value(*i as usize) < 0);
+        let ids = rows
+            .column(row_id)
+            .as_any()
+            .downcast_ref::<Int64Array>()
+            .ok_or_else(|| Error::internal("row IDs are not integers"))?;
+        let (new, old): (Vec<u32>, Vec<u32>) =
+            (0..rows.num_rows() as u32).partition(|i| ids.value(*i as usize) < 0);
         let without_id: Vec<usize> = all.into_iter().filter(|c| *c != row_id).collect();
         if old.is_empty() {
             return Ok(DmlChanges::new(weighted(&rows.project(&without_id)?, 1)?, changes));
         }
-        let new = arrow::compute::take_record_batch(&rows.project(&without_id)?, &UInt32Array::from(new))?;
-        changes.extend(weighted(&arrow::compute::take_record_batch(&rows, &UInt32Array::from(old))?, 1)?);
+        let new = arrow::compute::take_record_batch(
+            &rows.project(&without_id)?,
+            &UInt32Array::from(new),
+        )?;
+        changes.extend(weighted(
+            &arrow::compute::take_record_batch(&rows, &UInt32Array::from(old))?,
+            1,
+        )?);
         Ok(DmlChanges::new(weighted(&new, 1)?, changes))
     }
 }
 
 /// Table keys of rows with all columns. Temporary row IDs are all in the first vnode, so a commit keeps the order of their insertion.
 pub fn keys_of(desc: &TableDesc, rows: &RecordBatch) -> Result<BinaryArray> {
-    let columns: Vec<ArrayRef> = desc.key_columns().iter().map(|c| rows.column(*c).clone()).collect();
+    let columns: Vec<ArrayRef> =
+        desc.key_columns().iter().map(|c| rows.column(*c).clone()).collect();
     let keys = desc.key_codec()?.encode(&columns, rows.num_rows())?;
-    let has_row_id = matches!(desc.key.as_slice(), [key] if desc.schema.field(key.column).name() == ROW_ID);
-    let ids = columns.first().filter(|_| has_row_id).and_then(|ids| ids.as_any().downcast_ref::<Int64Array>());
-    let Some(ids) = ids.map(Int64Array::values).filter(|ids| ids.iter().any(|id| *id < 0)) else { return Ok(keys) };
+    let has_row_id =
+        matches!(desc.key.as_slice(), [key] if desc.schema.field(key.column).name() == ROW_ID);
+    let ids = columns
+        .first()
+        .filter(|_| has_row_id)
+        .and_then(|ids| ids.as_any().downcast_ref::<Int64Array>());
+    let Some(ids) = ids.map(Int64Array::values).filter(|ids| ids.iter().any(|id| *id < 0)) else {
+        return Ok(keys);
+    };
     let mut bytes = keys.values().to_vec();
     for (start, _) in keys.value_offsets().iter().zip(ids).filter(|(_, id)| **id < 0) {
         bytes[*start as usize..][..size_of::<VNode>()].fill(0);
@@ -375,7 +478,11 @@ pub fn keys_of(desc: &TableDesc, rows: &RecordBatch) -> Result<BinaryArray> {
 pub(crate) fn weighted(rows: &RecordBatch, weight: i64) -> Result<Vec<Chunk>> {
     let mut chunks = Vec::new();
     for offset in (0..rows.num_rows()).step_by(CHUNK_ROWS) {
-        let part = if rows.num_rows() <= CHUNK_ROWS { rows.clone() } else { rows.slice(offset, CHUNK_ROWS.min(rows.num_rows() - offset)) };
+        let part = if rows.num_rows() <= CHUNK_ROWS {
+            rows.clone()
+        } else {
+            rows.slice(offset, CHUNK_ROWS.min(rows.num_rows() - offset))
+        };
         let weights = Int64Array::from(vec![weight; part.num_rows()]);
         chunks.push(Chunk::new(part, weights)?);
     }
@@ -392,9 +499,14 @@ mod tests {
     use eddyline_types::{JobId, TableId};
 
     fn table(has_key: bool) -> (Arc<Relation>, TableDesc) {
-        let mut columns = vec![ColumnDef::new("k", DataType::Int64), ColumnDef::new("v", DataType::Utf8)];
+        let mut columns =
+            vec![ColumnDef::new("k", DataType::Int64), ColumnDef::new("v", DataType::Utf8)];
         if !has_key {
-            columns.push(ColumnDef { hidden: true, nullable: false, ..ColumnDef::new("_row_id", DataType::Int64) });
+            columns.push(ColumnDef {
+                hidden: true,
+                nullable: false,
+                ..ColumnDef::new("_row_id", DataType::Int64)
+            });
         }
         let key = if has_key { 0 } else { 2 };
         let schema = eddyline_protocol::catalog::schema_of(&columns);
@@ -423,21 +535,41 @@ mod tests {
             rules: Default::default(),
         };
         let key = vec![KeyColumn::ascending(key)];
-        (Arc::new(relation), TableDesc { id: TableId(1), job: JobId(1), name: "t".into(), schema, key, distribution: 1 })
+        (
+            Arc::new(relation),
+            TableDesc {
+                id: TableId(1),
+                job: JobId(1),
+                name: "t".into(),
+                schema,
+                key,
+                distribution: 1,
+            },
+        )
     }
 
     fn rows(from: i64, count: i64, id: Option<i64>) -> RecordBatch {
         let numbers = Arc::new(Int64Array::from_iter_values(from..from + count)) as ArrayRef;
-        let texts = Arc::new(StringArray::from_iter_values((from..from + count).map(|i| format!("row {i}")))) as ArrayRef;
+        let texts = Arc::new(StringArray::from_iter_values(
+            (from..from + count).map(|i| format!("row {i}")),
+        )) as ArrayRef;
         let mut columns = vec![("k", numbers, true), ("v", texts, true)];
         if let Some(id) = id {
-            columns.push(("_row_id", Arc::new(Int64Array::from_iter_values(id..id + count)) as ArrayRef, true));
+            columns.push((
+                "_row_id",
+                Arc::new(Int64Array::from_iter_values(id..id + count)) as ArrayRef,
+                true,
+            ));
         }
         RecordBatch::try_from_iter_with_nullable(columns).expect("a batch")
     }
 
     fn all(changes: &WriteSet) -> RecordBatch {
-        changes.of(ObjectId(1)).expect("changed").rows_in(&[(Bound::Unbounded, Bound::Unbounded)], &[0, 1]).expect("rows")
+        changes
+            .of(ObjectId(1))
+            .expect("changed")
+            .rows_in(&[(Bound::Unbounded, Bound::Unbounded)], &[0, 1])
+            .expect("rows")
     }
 
     #[test]
@@ -450,7 +582,13 @@ mod tests {
         let savepoint = changes.clone();
         let gone = weighted(&rows(10, 99_990, None), -1).expect("chunks");
         changes.add(&relation, &desc, &DmlChanges::new(vec![], gone)).expect("added");
-        changes.add(&relation, &desc, &DmlChanges::new(weighted(&rows(5, 10, None), 1).expect("chunks"), vec![])).expect("added");
+        changes
+            .add(
+                &relation,
+                &desc,
+                &DmlChanges::new(weighted(&rows(5, 10, None), 1).expect("chunks"), vec![]),
+            )
+            .expect("added");
         assert_eq!((all(&changes).num_rows(), all(&savepoint).num_rows()), (15, 100_000));
         let dml = changes.into_dml().expect("changes").remove(0).1;
         assert_eq!(dml.inserts.iter().map(Chunk::num_rows).sum::<usize>(), 15);
@@ -464,7 +602,10 @@ mod tests {
         let new = weighted(&rows(0, 3, None), 1).expect("chunks");
         changes.add(&relation, &desc, &DmlChanges::new(new, vec![])).expect("added");
         // Delete the second new row and a stored row.
-        let gone = [rows(1, 1, Some(i64::MIN + 1)), rows(7, 1, Some(70))].iter().flat_map(|r| weighted(r, -1).expect("chunks")).collect();
+        let gone = [rows(1, 1, Some(i64::MIN + 1)), rows(7, 1, Some(70))]
+            .iter()
+            .flat_map(|r| weighted(r, -1).expect("chunks"))
+            .collect();
         changes.add(&relation, &desc, &DmlChanges::new(vec![], gone)).expect("added");
         assert_eq!(all(&changes).num_rows(), 2);
         let dml = changes.into_dml().expect("changes").remove(0).1;

@@ -94,7 +94,13 @@ pub async fn resolve(point: &ReadPoint, insertion: InsertRequest<'_>) -> Result<
     let InsertRequest { table, rows, returning, cancel, .. } = insertion;
     let relation = point.relation(table)?.0;
     let Some(on) = insertion.on_conflict else {
-        return from_rows(&relation, DmlKind::Insert, by_policy(point, &relation, rows, insertion).await?, returning, cancel);
+        return from_rows(
+            &relation,
+            DmlKind::Insert,
+            by_policy(point, &relation, rows, insertion).await?,
+            returning,
+            cancel,
+        );
     };
     let (whole, mut all) = (with_row_id(&relation, rows)?, Vec::new());
     for spec in on.arbiters {
@@ -102,8 +108,15 @@ pub async fn resolve(point: &ReadPoint, insertion: InsertRequest<'_>) -> Result<
     }
     let (mut seen, mut free, mut pairs) = (HashSet::new(), Vec::new(), Vec::new());
     for row in 0..rows.num_rows() {
-        let values = || all.iter().enumerate().filter_map(|(arbiter, matches)| Some((arbiter, matches.value(row)?)));
-        let (is_repeated, stored) = (values().any(|value| seen.contains(&value)), all.iter().find_map(|matches| matches.stored_row(row)));
+        let values = || {
+            all.iter()
+                .enumerate()
+                .filter_map(|(arbiter, matches)| Some((arbiter, matches.value(row)?)))
+        };
+        let (is_repeated, stored) = (
+            values().any(|value| seen.contains(&value)),
+            all.iter().find_map(|matches| matches.stored_row(row)),
+        );
         if is_repeated && on.update.is_some() {
             return Err(affected_twice());
         }
@@ -113,13 +126,24 @@ pub async fn resolve(point: &ReadPoint, insertion: InsertRequest<'_>) -> Result<
             seen.extend(values());
         }
     }
-    let new = by_policy(point, &relation, &filter_record_batch(rows, &BooleanArray::from(free))?, insertion).await?;
+    let new = by_policy(
+        point,
+        &relation,
+        &filter_record_batch(rows, &BooleanArray::from(free))?,
+        insertion,
+    )
+    .await?;
     let mut done = from_rows(&relation, DmlKind::Insert, new.clone(), returning, cancel)?;
-    let Some((update, matches)) = on.update.zip(all.first()).filter(|_| !pairs.is_empty()) else { return Ok(done) };
+    let Some((update, matches)) = on.update.zip(all.first()).filter(|_| !pairs.is_empty()) else {
+        return Ok(done);
+    };
     let (stored, excluded): (Vec<u32>, Vec<u32>) = pairs.into_iter().unzip();
-    let (stored, excluded) =
-        (take_record_batch(&matches.stored, &UInt32Array::from(stored))?, take_record_batch(&whole, &UInt32Array::from(excluded))?);
-    let halves = updated_rows(&relation, &stored, &excluded, update, on.filter, insertion.parameters)?;
+    let (stored, excluded) = (
+        take_record_batch(&matches.stored, &UInt32Array::from(stored))?,
+        take_record_batch(&whole, &UInt32Array::from(excluded))?,
+    );
+    let halves =
+        updated_rows(&relation, &stored, &excluded, update, on.filter, insertion.parameters)?;
     let updated = from_rows(&relation, DmlKind::Update, halves.clone(), returning, cancel)?;
     check_moved_keys(point, table, &new, &halves).await?;
     done.affected += updated.affected;
@@ -140,29 +164,41 @@ fn updated_rows(
     filter: Option<&Expr>,
     parameters: &[ArrayRef],
 ) -> Result<RecordBatch> {
-    let mut columns: Vec<ArrayRef> = stored.columns().iter().chain(excluded.columns()).cloned().collect();
+    let mut columns: Vec<ArrayRef> =
+        stored.columns().iter().chain(excluded.columns()).cloned().collect();
     let repeated = UInt32Array::from(vec![0; stored.num_rows()]);
-    columns.extend(parameters.iter().map(|p| take(p, &repeated, None)).collect::<Result<Vec<_>, _>>()?);
+    columns.extend(
+        parameters.iter().map(|p| take(p, &repeated, None)).collect::<Result<Vec<_>, _>>()?,
+    );
     let mut both = positional(columns, stored.num_rows())?;
     if let Some(filter) = filter {
-        let passes = CompiledExpr::compile(&filter.bytes, both.schema_ref())?.evaluate_strict(&both)?;
+        let passes =
+            CompiledExpr::compile(&filter.bytes, both.schema_ref())?.evaluate_strict(&both)?;
         both = filter_record_batch(&both, passes.as_boolean())?;
     }
-    let new = update.iter().map(|e| CompiledExpr::compile(&e.bytes, both.schema_ref())?.evaluate_strict(&both));
+    let new = update
+        .iter()
+        .map(|e| CompiledExpr::compile(&e.bytes, both.schema_ref())?.evaluate_strict(&both));
     let mut halves = both.columns()[..stored.num_columns()].to_vec();
     halves.extend(new.collect::<Result<Vec<_>>>()?);
     super::declared_types::fit(relation, DmlKind::Update, positional(halves, both.num_rows())?)
 }
 
 /// The rows that are to replace those with their primary keys.
-async fn by_policy(point: &ReadPoint, relation: &Relation, rows: &RecordBatch, insertion: InsertRequest<'_>) -> Result<RecordBatch> {
+async fn by_policy(
+    point: &ReadPoint,
+    relation: &Relation,
+    rows: &RecordBatch,
+    insertion: InsertRequest<'_>,
+) -> Result<RecordBatch> {
     let policy = insertion.on_duplicate;
     if policy == OnDuplicate::Overwrite && insertion.may_replace || !relation.has_primary_key() {
         return Ok(rows.clone());
     }
     let spec = KeySpec::of_columns(relation.id, &relation.key);
     let matches = ConflictingRows::of(point, &spec, &with_row_id(relation, rows)?).await?;
-    let replaces = matches!(policy, OnDuplicate::Overwrite | OnDuplicate::UpdateIfNotNull) && matches.stored.num_rows() > 0;
+    let replaces = matches!(policy, OnDuplicate::Overwrite | OnDuplicate::UpdateIfNotNull)
+        && matches.stored.num_rows() > 0;
     if replaces && !insertion.may_replace {
         return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for table {}", relation.name))
             .with_detail("A new row has the primary key of a stored one. Replacing that row needs the UPDATE privilege."));
@@ -171,39 +207,68 @@ async fn by_policy(point: &ReadPoint, relation: &Relation, rows: &RecordBatch, i
     let mut last: HashMap<&[u8], usize> = HashMap::new();
     let before = (0..rows.num_rows()).map(|row| {
         let earlier = matches.value(row).and_then(|value| last.insert(value, row));
-        earlier.map(|earlier| (1, earlier)).or_else(|| matches.stored_row(row).map(|stored| (0, stored as usize)))
+        earlier
+            .map(|earlier| (1, earlier))
+            .or_else(|| matches.stored_row(row).map(|stored| (0, stored as usize)))
     });
     let before: Vec<Option<(usize, usize)>> = before.collect();
     match (policy, before.iter().position(Option::is_some)) {
         (OnDuplicate::Overwrite, _) | (_, None) => Ok(rows.clone()),
-        (OnDuplicate::Error, Some(row)) => Err(duplicate(relation, &relation.key_name(), &spec.describe(relation, &matches.new, row))),
-        (OnDuplicate::Ignore, _) => Ok(filter_record_batch(rows, &before.iter().map(|met| Some(met.is_none())).collect())?),
+        (OnDuplicate::Error, Some(row)) => Err(duplicate(
+            relation,
+            &relation.key_name(),
+            &spec.describe(relation, &matches.new, row),
+        )),
+        (OnDuplicate::Ignore, _) => {
+            Ok(filter_record_batch(rows, &before.iter().map(|met| Some(met.is_none())).collect())?)
+        }
         (OnDuplicate::UpdateIfNotNull, _) => {
             let merge = |(stored, new): (&ArrayRef, &ArrayRef)| {
                 let mut from: Vec<(usize, usize)> = Vec::with_capacity(new.len());
                 for (row, met) in before.iter().enumerate() {
-                    let met = met.filter(|_| new.is_null(row)).map(|(batch, at)| if batch == 1 { from[at] } else { (batch, at) });
+                    let met = met
+                        .filter(|_| new.is_null(row))
+                        .map(|(batch, at)| if batch == 1 { from[at] } else { (batch, at) });
                     from.push(met.unwrap_or((1, row)));
                 }
                 arrow::compute::interleave(&[stored.as_ref(), new.as_ref()], &from)
             };
-            positional(matches.stored.columns().iter().zip(rows.columns()).map(merge).collect::<Result<_, _>>()?, rows.num_rows())
+            positional(
+                matches
+                    .stored
+                    .columns()
+                    .iter()
+                    .zip(rows.columns())
+                    .map(merge)
+                    .collect::<Result<_, _>>()?,
+                rows.num_rows(),
+            )
         }
     }
 }
 
 /// Refuses to move a row to a primary key that is stored or `inserted`, unless an earlier row has left it.
-async fn check_moved_keys(point: &ReadPoint, table: ObjectId, inserted: &RecordBatch, halves: &RecordBatch) -> Result<()> {
+async fn check_moved_keys(
+    point: &ReadPoint,
+    table: ObjectId,
+    inserted: &RecordBatch,
+    halves: &RecordBatch,
+) -> Result<()> {
     let (relation, desc) = point.relation(table)?;
     let new = positional(halves.columns()[relation.columns.len()..].to_vec(), halves.num_rows())?;
     let (from, to) = (keys_of(&desc, halves)?, keys_of(&desc, &new)?);
-    let moved: Vec<usize> = (0..from.len()).filter(|row| from.value(*row) != to.value(*row)).collect();
+    let moved: Vec<usize> =
+        (0..from.len()).filter(|row| from.value(*row) != to.value(*row)).collect();
     if moved.is_empty() {
         return Ok(());
     }
-    let (targets, inserted) = (BinaryArray::from_iter_values(moved.iter().map(|row| to.value(*row))), keys_of(&desc, inserted)?);
+    let (targets, inserted) = (
+        BinaryArray::from_iter_values(moved.iter().map(|row| to.value(*row))),
+        keys_of(&desc, inserted)?,
+    );
     let stored = RelationReader::new(point, table)?.get(&targets, &[]).await?.0;
-    let mut taken: HashSet<&[u8]> = inserted.iter().flatten().chain(stored.iter().map(|at| targets.value(*at))).collect();
+    let mut taken: HashSet<&[u8]> =
+        inserted.iter().flatten().chain(stored.iter().map(|at| targets.value(*at))).collect();
     for row in moved {
         if !taken.insert(to.value(row)) {
             return Err(duplicate_key(&relation, &new.project(&relation.key)?, row));

@@ -22,12 +22,18 @@ use std::sync::Arc;
 const SHOWN_CHARS: usize = 1000;
 
 fn object(table: &Relation) -> ErrorObject {
-    ErrorObject { schema: split_schema(&table.schema_name).1.to_owned(), table: table.name.clone(), column: None, constraint: None }
+    ErrorObject {
+        schema: split_schema(&table.schema_name).1.to_owned(),
+        table: table.name.clone(),
+        column: None,
+        constraint: None,
+    }
 }
 
 /// An error with the fields that name a constraint.
 pub fn violation(state: SqlState, table: &Relation, constraint: &str, message: String) -> Error {
-    Error::user(state, message).with_object(ErrorObject { constraint: Some(constraint.to_owned()), ..object(table) })
+    Error::user(state, message)
+        .with_object(ErrorObject { constraint: Some(constraint.to_owned()), ..object(table) })
 }
 
 /// The values of a row, separated by commas.
@@ -49,42 +55,81 @@ fn failing_row(shown: &[ArrayRef], row: usize) -> String {
 
 /// 23502 for a row that is written; `shown`: its visible columns.
 pub(super) fn null_value(table: &Relation, column: &str, shown: &RecordBatch, row: usize) -> Error {
-    let message = format!("null value in column \"{column}\" of relation \"{}\" violates not-null constraint", table.name);
+    let message = format!(
+        "null value in column \"{column}\" of relation \"{}\" violates not-null constraint",
+        table.name
+    );
     let object = ErrorObject { column: Some(column.to_owned()), ..object(table) };
-    Error::user(SqlState::NOT_NULL_VIOLATION, message).with_detail(failing_row(shown.columns(), row)).with_object(object)
+    Error::user(SqlState::NOT_NULL_VIOLATION, message)
+        .with_detail(failing_row(shown.columns(), row))
+        .with_object(object)
 }
 
 /// 23502 for a column that is to become NOT NULL.
 pub fn contains_nulls(table: &Relation, column: &str) -> Error {
-    let message = format!("column \"{column}\" of relation \"{}\" contains null values", table.name);
-    Error::user(SqlState::NOT_NULL_VIOLATION, message).with_object(ErrorObject { column: Some(column.to_owned()), ..object(table) })
+    let message =
+        format!("column \"{column}\" of relation \"{}\" contains null values", table.name);
+    Error::user(SqlState::NOT_NULL_VIOLATION, message)
+        .with_object(ErrorObject { column: Some(column.to_owned()), ..object(table) })
 }
 
 /// 23505; `key`: `(a)=(1)`.
 pub fn duplicate(table: &Relation, constraint: &str, key: &str) -> Error {
     let message = format!("duplicate key value violates unique constraint \"{constraint}\"");
-    violation(SqlState::UNIQUE_VIOLATION, table, constraint, message).with_detail(format!("Key {key} already exists."))
+    violation(SqlState::UNIQUE_VIOLATION, table, constraint, message)
+        .with_detail(format!("Key {key} already exists."))
 }
 
 /// Rewords a [`duplicate`] error for the statement that adds the constraint.
 pub fn not_unique(error: Error) -> Error {
-    let Some(object) = error.object().filter(|_| error.sqlstate() == SqlState::UNIQUE_VIOLATION) else { return error };
-    let message = format!("could not create unique index \"{}\"", object.constraint.as_deref().unwrap_or_default());
-    let detail = error.detail().and_then(|detail| detail.strip_suffix("already exists.")).unwrap_or_default();
-    Error::user(SqlState::UNIQUE_VIOLATION, message).with_detail(format!("{detail}is duplicated.")).with_object(object.clone())
+    let Some(object) = error.object().filter(|_| error.sqlstate() == SqlState::UNIQUE_VIOLATION)
+    else {
+        return error;
+    };
+    let message = format!(
+        "could not create unique index \"{}\"",
+        object.constraint.as_deref().unwrap_or_default()
+    );
+    let detail = error
+        .detail()
+        .and_then(|detail| detail.strip_suffix("already exists."))
+        .unwrap_or_default();
+    Error::user(SqlState::UNIQUE_VIOLATION, message)
+        .with_detail(format!("{detail}is duplicated."))
+        .with_object(object.clone())
 }
 
 /// Refuses rows, with all stored columns, for which a CHECK is false.
 pub fn check_rows(table: &Relation, check: &CheckConstraint, rows: &RecordBatch) -> Result<()> {
-    let Some(row) = evaluate(&check.condition, rows)?.as_boolean().iter().position(|holds| holds == Some(false)) else { return Ok(()) };
-    let shown: Vec<ArrayRef> =
-        rows.columns().iter().zip(&table.columns).filter(|(_, c)| !c.hidden).map(|(values, _)| values.clone()).collect();
-    let message = format!("new row for relation \"{}\" violates check constraint \"{}\"", table.name, check.name);
-    Err(violation(SqlState::CHECK_VIOLATION, table, &check.name, message).with_detail(failing_row(&shown, row)))
+    let Some(row) = evaluate(&check.condition, rows)?
+        .as_boolean()
+        .iter()
+        .position(|holds| holds == Some(false))
+    else {
+        return Ok(());
+    };
+    let shown: Vec<ArrayRef> = rows
+        .columns()
+        .iter()
+        .zip(&table.columns)
+        .filter(|(_, c)| !c.hidden)
+        .map(|(values, _)| values.clone())
+        .collect();
+    let message = format!(
+        "new row for relation \"{}\" violates check constraint \"{}\"",
+        table.name, check.name
+    );
+    Err(violation(SqlState::CHECK_VIOLATION, table, &check.name, message)
+        .with_detail(failing_row(&shown, row)))
 }
 
 /// Fails if any of the values occurs in more than one row.
-pub async fn check_unique(point: &ReadPoint, spec: &KeySpec, constraint: &str, values: &EncodedKeyValues) -> Result<()> {
+pub async fn check_unique(
+    point: &ReadPoint,
+    spec: &KeySpec,
+    constraint: &str,
+    values: &EncodedKeyValues,
+) -> Result<()> {
     let (found, mut seen) = (spec.values(&spec.find(point, values).await?)?, HashSet::new());
     let Some(row) = found.bytes.iter().position(|value| !seen.insert(value)) else { return Ok(()) };
     let table = point.relation(spec.table)?.0;
@@ -92,9 +137,18 @@ pub async fn check_unique(point: &ReadPoint, spec: &KeySpec, constraint: &str, v
 }
 
 /// Fails if any two rows of the table have the same value.
-pub async fn check_all_unique(store: &Store, point: &ReadPoint, spec: &KeySpec, constraint: &str) -> Result<()> {
+pub async fn check_all_unique(
+    store: &Store,
+    point: &ReadPoint,
+    spec: &KeySpec,
+    constraint: &str,
+) -> Result<()> {
     let reader = RelationReader::new(point, spec.table)?;
-    let mut batches = reader.scan(vec![(Unbounded, Unbounded)], (0..reader.schema().fields().len()).collect(), None)?;
+    let mut batches = reader.scan(
+        vec![(Unbounded, Unbounded)],
+        (0..reader.schema().fields().len()).collect(),
+        None,
+    )?;
     let mut sorter = RowSorter::new(store);
     while let Some(rows) = batches.try_next().await? {
         let values = spec.values(&rows)?;
@@ -105,7 +159,11 @@ pub async fn check_all_unique(store: &Store, point: &ReadPoint, spec: &KeySpec, 
     while let Some(SortedRows { keys, rows, repeated }) = sorted.try_next().await? {
         if let Some(row) = repeated {
             let values = EncodedKeyValues { columns: rows.columns().to_vec(), bytes: keys };
-            return Err(duplicate(reader.relation(), constraint, &spec.describe(reader.relation(), &values, row)));
+            return Err(duplicate(
+                reader.relation(),
+                constraint,
+                &spec.describe(reader.relation(), &values, row),
+            ));
         }
     }
     Ok(())
@@ -125,7 +183,9 @@ pub struct ResolvedForeignKey {
 /// Casts values to the columns' types. A value that does not fit matches no row.
 fn converted(values: Vec<ArrayRef>, table: &Relation, columns: &[usize]) -> Result<Vec<ArrayRef>> {
     let convert = |(values, column): (ArrayRef, &usize)| match &table.columns[*column].data_type {
-        to if to.is_integer() && values.data_type().is_integer() => Ok(arrow::compute::cast(&values, to)?),
+        to if to.is_integer() && values.data_type().is_integer() => {
+            Ok(arrow::compute::cast(&values, to)?)
+        }
         &LEGACY_NUMERIC => eddyline_expr::assignment::assign_or_null(&values, &LEGACY_NUMERIC),
         to => assign(&values, to),
     };
@@ -135,8 +195,17 @@ fn converted(values: Vec<ArrayRef>, table: &Relation, columns: &[usize]) -> Resu
 impl ResolvedForeignKey {
     /// Looks the parent up.
     pub fn new(point: &ReadPoint, child: &Arc<Relation>, key: &ForeignKey) -> Result<Self> {
-        let (child_spec, parent_spec) = (KeySpec::of_columns(child.id, &key.columns), KeySpec::of_columns(key.parent, &key.parent_columns));
-        Ok(ResolvedForeignKey { key: key.clone(), child: child.clone(), parent: point.relation(key.parent)?.0, child_spec, parent_spec })
+        let (child_spec, parent_spec) = (
+            KeySpec::of_columns(child.id, &key.columns),
+            KeySpec::of_columns(key.parent, &key.parent_columns),
+        );
+        Ok(ResolvedForeignKey {
+            key: key.clone(),
+            child: child.clone(),
+            parent: point.relation(key.parent)?.0,
+            child_spec,
+            parent_spec,
+        })
     }
 
     /// The parent keys that stored child rows reference.
@@ -148,47 +217,80 @@ impl ResolvedForeignKey {
     /// The same for rows that are written. Refuses values that no parent can have.
     pub fn referenced_by(&self, rows: &RecordBatch) -> Result<EncodedKeyValues> {
         let own = self.child_spec.values(rows)?;
-        let is_mixed = |row: usize| own.bytes.is_null(row) && own.columns.iter().any(|column| column.is_valid(row));
+        let is_mixed = |row: usize| {
+            own.bytes.is_null(row) && own.columns.iter().any(|column| column.is_valid(row))
+        };
         if self.key.is_match_full && (0..rows.num_rows()).any(is_mixed) {
-            return Err(self.on_child().with_detail("MATCH FULL does not allow mixing of null and nonnull key values."));
+            return Err(self
+                .on_child()
+                .with_detail("MATCH FULL does not allow mixing of null and nonnull key values."));
         }
         let values = self.parent_values(rows)?;
-        match (0..rows.num_rows()).find(|row| own.bytes.is_valid(*row) && values.bytes.is_null(*row)) {
+        match (0..rows.num_rows())
+            .find(|row| own.bytes.is_valid(*row) && values.bytes.is_null(*row))
+        {
             Some(row) => Err(self.not_present(&own, row)),
             None => Ok(values),
         }
     }
 
     /// The rows of the child that reference some values.
-    pub async fn children(&self, point: &ReadPoint, values: &EncodedKeyValues) -> Result<MatchingRows> {
-        let own = self.child_spec.given(&converted(self.parent_spec.declared(values), &self.child, &self.key.columns)?)?;
+    pub async fn children(
+        &self,
+        point: &ReadPoint,
+        values: &EncodedKeyValues,
+    ) -> Result<MatchingRows> {
+        let own = self.child_spec.given(&converted(
+            self.parent_spec.declared(values),
+            &self.child,
+            &self.key.columns,
+        )?)?;
         self.child_spec.matches(point, &own.distinct(|_, _| true)?).await
     }
 
     /// The first child rows that reference one of the values and have no parent.
-    pub async fn orphans(&self, point: &ReadPoint, values: &EncodedKeyValues) -> Result<RecordBatch> {
+    pub async fn orphans(
+        &self,
+        point: &ReadPoint,
+        values: &EncodedKeyValues,
+    ) -> Result<RecordBatch> {
         let mut parents = self.parent_spec.matches(point, values).await?;
         let mut found = Vec::new();
         while parents.has_more() {
-            found.push(self.parent_spec.values(&parents.next_part(eddyline_expr::memory::batch_bytes()).await?)?);
+            found.push(
+                self.parent_spec
+                    .values(&parents.next_part(eddyline_expr::memory::batch_bytes()).await?)?,
+            );
         }
-        let present: HashSet<&[u8]> = found.iter().flat_map(|values| &values.bytes).flatten().collect();
-        self.children(point, &values.distinct(|_, value| !present.contains(value))?).await?.next_part(0).await
+        let present: HashSet<&[u8]> =
+            found.iter().flat_map(|values| &values.bytes).flatten().collect();
+        self.children(point, &values.distinct(|_, value| !present.contains(value))?)
+            .await?
+            .next_part(0)
+            .await
     }
 
     fn on_child(&self) -> Error {
-        let message = format!("insert or update on table \"{}\" violates foreign key constraint \"{}\"", self.child.name, self.key.name);
+        let message = format!(
+            "insert or update on table \"{}\" violates foreign key constraint \"{}\"",
+            self.child.name, self.key.name
+        );
         violation(SqlState::FOREIGN_KEY_VIOLATION, &self.child, &self.key.name, message)
     }
 
     fn not_present(&self, own: &EncodedKeyValues, row: usize) -> Error {
         let key = self.child_spec.describe(&self.child, own, row);
-        self.on_child().with_detail(format!("Key {key} is not present in table \"{}\".", self.parent.name))
+        self.on_child()
+            .with_detail(format!("Key {key} is not present in table \"{}\".", self.parent.name))
     }
 
     /// Refuses orphans that a write to the child has made.
     pub fn refuse_missing(&self, orphans: &RecordBatch) -> Result<()> {
-        if orphans.num_rows() == 0 { Ok(()) } else { Err(self.not_present(&self.child_spec.values(orphans)?, 0)) }
+        if orphans.num_rows() == 0 {
+            Ok(())
+        } else {
+            Err(self.not_present(&self.child_spec.values(orphans)?, 0))
+        }
     }
 
     /// Refuses orphans that a write to the parent has made.
@@ -198,7 +300,9 @@ impl ResolvedForeignKey {
         }
         let (parent, child, name) = (&self.parent.name, &self.child.name, &self.key.name);
         let key = self.parent_spec.describe(&self.parent, &self.parent_values(orphans)?, 0);
-        let message = format!("update or delete on table \"{parent}\" violates foreign key constraint \"{name}\" on table \"{child}\"");
+        let message = format!(
+            "update or delete on table \"{parent}\" violates foreign key constraint \"{name}\" on table \"{child}\""
+        );
         let error = violation(SqlState::FOREIGN_KEY_VIOLATION, &self.child, name, message);
         Err(error.with_detail(format!("Key {key} is still referenced from table \"{child}\".")))
     }

@@ -29,7 +29,9 @@ pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<Reco
     for (column, definition) in columns.iter_mut().skip(first).zip(written) {
         *column = conforming(column, definition)?;
         // Values that differ only in their padding are one key.
-        if is_bpchar(definition) && relation.key.iter().any(|at| relation.columns[*at].name == definition.name) {
+        if is_bpchar(definition)
+            && relation.key.iter().any(|at| relation.columns[*at].name == definition.name)
+        {
             *column = fitted(column, TextLength { chars: u32::MAX, blanks_ignored: true })?;
         }
         check_domains(column, definition)?;
@@ -42,38 +44,66 @@ fn is_bpchar(column: &ColumnDef) -> bool {
 }
 
 fn check_domains(column: &ArrayRef, definition: &ColumnDef) -> Result<()> {
-    for (of, condition, message) in definition.domain.iter().flat_map(|domain| domain.constraints()) {
+    for (of, condition, message) in definition.domain.iter().flat_map(|domain| domain.constraints())
+    {
         eddyline_expr::functions::domains::check(column, of, condition, &message)?;
     }
-    let Some(declared) = definition.declared.as_ref().filter(|of| of.fields.iter().any(ColumnDef::has_domain_constraints)) else {
+    let Some(declared) = definition
+        .declared
+        .as_ref()
+        .filter(|of| of.fields.iter().any(ColumnDef::has_domain_constraints))
+    else {
         return Ok(());
     };
     let check_fields = |rows: &ArrayRef| {
         let present = arrow::compute::filter(rows, &arrow::compute::is_not_null(rows)?)?;
-        present.as_struct().columns().iter().zip(&declared.fields).try_for_each(|(field, definition)| check_domains(field, definition))?;
+        present
+            .as_struct()
+            .columns()
+            .iter()
+            .zip(&declared.fields)
+            .try_for_each(|(field, definition)| check_domains(field, definition))?;
         Ok(rows.clone())
     };
     map_elements(column, &check_fields).map(drop)
 }
 
 fn conforming(column: &ArrayRef, definition: &ColumnDef) -> Result<ArrayRef> {
-    let column = &definition.interval_fields().map_or_else(|| Ok(column.clone()), |fields| fields.truncate(column))?;
+    let column = &definition
+        .interval_fields()
+        .map_or_else(|| Ok(column.clone()), |fields| fields.truncate(column))?;
     if let Some((precision, scale)) = definition.numeric_modifier() {
         return eddyline_expr::functions::fit_numbers(column, precision, scale);
     }
     let Some(declared) = &definition.declared else {
         let is_char = matches!(definition.sql_type().element(), eddyline_types::SqlType::Char(_));
-        let length = definition.length.map(|length| TextLength { blanks_ignored: is_char, ..length });
-        return length.map_or_else(|| Ok(column.clone()), |length| map_elements(column, &|texts| fitted(texts, length)));
+        let length =
+            definition.length.map(|length| TextLength { blanks_ignored: is_char, ..length });
+        return length.map_or_else(
+            || Ok(column.clone()),
+            |length| map_elements(column, &|texts| fitted(texts, length)),
+        );
     };
     map_elements(column, &|values| {
         if let Some((labels, texts)) = declared.labels.as_ref().zip(values.as_string_opt::<i32>()) {
-            let unknown = texts.iter().flatten().find(|text| !labels.iter().any(|label| label == text));
-            return unknown.map_or_else(|| Ok(values.clone()), |label| Err(unknown_label(&declared.name, label)));
+            let unknown =
+                texts.iter().flatten().find(|text| !labels.iter().any(|label| label == text));
+            return unknown.map_or_else(
+                || Ok(values.clone()),
+                |label| Err(unknown_label(&declared.name, label)),
+            );
         }
         if let Some(rows) = values.as_struct_opt() {
-            let fields = rows.columns().iter().zip(&declared.fields).map(|(field, definition)| conforming(field, definition));
-            return Ok(Arc::new(StructArray::try_new(rows.fields().clone(), fields.collect::<Result<_>>()?, rows.nulls().cloned())?));
+            let fields = rows
+                .columns()
+                .iter()
+                .zip(&declared.fields)
+                .map(|(field, definition)| conforming(field, definition));
+            return Ok(Arc::new(StructArray::try_new(
+                rows.fields().clone(),
+                fields.collect::<Result<_>>()?,
+                rows.nulls().cloned(),
+            )?));
         }
         if let Some(length) = declared.dimensions {
             return VectorColumn::new(values)
@@ -83,7 +113,10 @@ fn conforming(column: &ArrayRef, definition: &ColumnDef) -> Result<ArrayRef> {
                 .map(|()| values.clone());
         }
         let digits = Int32Array::from(vec![declared.precision.map_or(6, i32::from); values.len()]);
-        eddyline_expr::functions::evaluate("eddy_round_time", vec![values.clone(), Arc::new(digits)])
+        eddyline_expr::functions::evaluate(
+            "eddy_round_time",
+            vec![values.clone(), Arc::new(digits)],
+        )
     })
 }
 

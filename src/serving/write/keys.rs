@@ -53,7 +53,10 @@ pub struct EncodedKeyValues {
 
 impl EncodedKeyValues {
     /// Each value once, without those that `is_wanted` rejects.
-    pub fn distinct(&self, mut is_wanted: impl FnMut(usize, &[u8]) -> bool) -> Result<EncodedKeyValues> {
+    pub fn distinct(
+        &self,
+        mut is_wanted: impl FnMut(usize, &[u8]) -> bool,
+    ) -> Result<EncodedKeyValues> {
         let mut seen = HashSet::new();
         let rows = self
             .bytes
@@ -62,16 +65,26 @@ impl EncodedKeyValues {
             .enumerate()
             .filter(|(row, value)| value.is_some_and(|v| is_wanted(*row, v) && seen.insert(v)));
         let rows = UInt32Array::from_iter_values(rows.map(|(row, _)| row as u32));
-        let columns = self.columns.iter().map(|column| take(column, &rows, None)).collect::<Result<_, _>>()?;
+        let columns = self
+            .columns
+            .iter()
+            .map(|column| take(column, &rows, None))
+            .collect::<Result<_, _>>()?;
         Ok(EncodedKeyValues { columns, bytes: take(&self.bytes, &rows, None)?.as_binary().clone() })
     }
 
     /// Several sets of one key, one after the other.
     pub fn concat(all: &[&EncodedKeyValues]) -> Result<EncodedKeyValues> {
-        let joined =
-            |of: &dyn Fn(&EncodedKeyValues) -> &dyn Array| arrow::compute::concat(&all.iter().map(|values| of(values)).collect::<Vec<_>>());
-        let columns = (0..all[0].columns.len()).map(|part| joined(&|values| &values.columns[part])).collect::<Result<_, _>>()?;
-        Ok(EncodedKeyValues { columns, bytes: joined(&|values| &values.bytes)?.as_binary().clone() })
+        let joined = |of: &dyn Fn(&EncodedKeyValues) -> &dyn Array| {
+            arrow::compute::concat(&all.iter().map(|values| of(values)).collect::<Vec<_>>())
+        };
+        let columns = (0..all[0].columns.len())
+            .map(|part| joined(&|values| &values.columns[part]))
+            .collect::<Result<_, _>>()?;
+        Ok(EncodedKeyValues {
+            columns,
+            bytes: joined(&|values| &values.bytes)?.as_binary().clone(),
+        })
     }
 
     /// The columns as a batch.
@@ -100,8 +113,10 @@ impl KeySpec {
     pub fn of_columns(table: ObjectId, columns: &[usize]) -> Self {
         let mut sorted = columns.to_vec();
         sorted.sort_unstable();
-        let order = columns.iter().map(|column| sorted.partition_point(|other| other < column)).collect();
-        let (id, parts) = (format!("{sorted:?}").into_bytes(), sorted.into_iter().map(KeyPart::Column).collect());
+        let order =
+            columns.iter().map(|column| sorted.partition_point(|other| other < column)).collect();
+        let (id, parts) =
+            (format!("{sorted:?}").into_bytes(), sorted.into_iter().map(KeyPart::Column).collect());
         KeySpec { table, id, parts, order, predicate: None, are_nulls_equal: false, index: None }
     }
 
@@ -113,7 +128,15 @@ impl KeySpec {
         }
         let parts: Vec<KeyPart> = index.keys().into_iter().map(|key| key.value).collect();
         let (order, predicate) = ((0..parts.len()).collect(), index.details.predicate.clone());
-        KeySpec { table: index.table, id: format!("({id})").into_bytes(), parts, order, predicate, are_nulls_equal, index: Some(id) }
+        KeySpec {
+            table: index.table,
+            id: format!("({id})").into_bytes(),
+            parts,
+            order,
+            predicate,
+            are_nulls_equal,
+            index: Some(id),
+        }
     }
 
     /// Identifies this key's secondary map in a transaction's write set.
@@ -124,7 +147,8 @@ impl KeySpec {
     /// The values of rows with all stored columns.
     pub fn values(&self, rows: &RecordBatch) -> Result<EncodedKeyValues> {
         watchdog::safepoint();
-        let passes = self.predicate.as_ref().map(|predicate| evaluate(predicate, rows)).transpose()?;
+        let passes =
+            self.predicate.as_ref().map(|predicate| evaluate(predicate, rows)).transpose()?;
         let passes = passes.as_ref().map(|passes| passes.as_boolean());
         let part = |part: &KeyPart| match (part, passes) {
             (KeyPart::Column(column), _) => Ok(rows.column(*column).clone()),
@@ -132,7 +156,10 @@ impl KeySpec {
             // The predicate may guard it against an error.
             (KeyPart::Expression(expr), Some(passes)) => {
                 let mut next = 0..;
-                let places: UInt32Array = passes.iter().map(|passes| passes.filter(|passes| *passes).and_then(|_| next.next())).collect();
+                let places: UInt32Array = passes
+                    .iter()
+                    .map(|passes| passes.filter(|passes| *passes).and_then(|_| next.next()))
+                    .collect();
                 Ok(take(&evaluate(expr, &filter_record_batch(rows, passes)?)?, &places, None)?)
             }
         };
@@ -151,8 +178,14 @@ impl KeySpec {
         self.order.iter().map(|part| values.columns[*part].clone()).collect()
     }
 
-    fn encoded(&self, columns: Vec<ArrayRef>, passes: Option<&BooleanArray>) -> Result<EncodedKeyValues> {
-        let codec = KeyCodec::new(columns.iter().map(|column| KeyField::canonical(column.data_type().clone())).collect())?;
+    fn encoded(
+        &self,
+        columns: Vec<ArrayRef>,
+        passes: Option<&BooleanArray>,
+    ) -> Result<EncodedKeyValues> {
+        let codec = KeyCodec::new(
+            columns.iter().map(|column| KeyField::canonical(column.data_type().clone())).collect(),
+        )?;
         let bytes = codec.encode(&columns, columns.first().map_or(0, |column| column.len()))?;
         let can_match = |row: usize| {
             passes.is_none_or(|passes| passes.is_valid(row) && passes.value(row))
@@ -168,7 +201,11 @@ impl KeySpec {
             KeyPart::Column(column) => table.columns[*column].name.as_str(),
             KeyPart::Expression(expr) => expr.sql.as_str(),
         };
-        format!("({})=({})", self.order.iter().map(name).collect::<Vec<_>>().join(", "), row_text(&self.declared(values), row))
+        format!(
+            "({})=({})",
+            self.order.iter().map(name).collect::<Vec<_>>().join(", "),
+            row_text(&self.declared(values), row)
+        )
     }
 
     /// The parts that the key of the table, or of an index, begins with; `None`: too few to find the vnode.
@@ -187,7 +224,11 @@ impl KeySpec {
     }
 
     /// The same in parts.
-    pub async fn matches(&self, point: &ReadPoint, wanted: &EncodedKeyValues) -> Result<MatchingRows> {
+    pub async fn matches(
+        &self,
+        point: &ReadPoint,
+        wanted: &EncodedKeyValues,
+    ) -> Result<MatchingRows> {
         let reader = RelationReader::new(point, self.table)?;
         let schema = reader.schema().clone();
         let all: Vec<usize> = (0..schema.fields().len()).collect();
@@ -204,41 +245,83 @@ impl KeySpec {
                 }))
             }
         };
-        Ok(MatchingRows { spec: self.clone(), wanted: wanted.clone(), schema, candidates: candidates.fuse() })
+        Ok(MatchingRows {
+            spec: self.clone(),
+            wanted: wanted.clone(),
+            schema,
+            candidates: candidates.fuse(),
+        })
     }
 
     /// Table keys that include those of the matching rows; `None`: the table has to be scanned.
-    async fn candidates(&self, point: &ReadPoint, table: &RelationReader, wanted: &EncodedKeyValues) -> Result<Option<BTreeSet<Vec<u8>>>> {
+    async fn candidates(
+        &self,
+        point: &ReadPoint,
+        table: &RelationReader,
+        wanted: &EncodedKeyValues,
+    ) -> Result<Option<BTreeSet<Vec<u8>>>> {
         let mut keys = BTreeSet::new();
         if wanted.bytes.is_empty() {
             return Ok(Some(keys));
         }
         let encode = |desc: &TableDesc, prefix: &[usize]| {
-            let columns: Vec<ArrayRef> = prefix.iter().map(|part| wanted.columns[*part].clone()).collect();
+            let columns: Vec<ArrayRef> =
+                prefix.iter().map(|part| wanted.columns[*part].clone()).collect();
             desc.key_codec()?.encode(&columns, wanted.bytes.len())
         };
-        if let Some(whole) = self.prefix(self.table, table.desc()).filter(|prefix| prefix.len() == table.desc().key.len()) {
+        if let Some(whole) = self
+            .prefix(self.table, table.desc())
+            .filter(|prefix| prefix.len() == table.desc().key.len())
+        {
             return Ok(Some(
-                encode(table.desc(), &whole)?.iter().flatten().inspect(|_| watchdog::safepoint()).map(<[u8]>::to_vec).collect(),
+                encode(table.desc(), &whole)?
+                    .iter()
+                    .flatten()
+                    .inspect(|_| watchdog::safepoint())
+                    .map(<[u8]>::to_vec)
+                    .collect(),
             ));
         }
         let catalog = point.catalog();
-        let indexes =
-            catalog.indexes(self.table).map(|index| index.id).chain(self.index).filter(|index| point.is_index_current(*index, self.table));
+        let indexes = catalog
+            .indexes(self.table)
+            .map(|index| index.id)
+            .chain(self.index)
+            .filter(|index| point.is_index_current(*index, self.table));
         let paths = indexes.filter_map(|index| {
             let reader = RelationReader::new(point, index).ok()?;
             Some((self.prefix(index, reader.desc())?, reader))
         });
-        let Some((prefix, index)) = paths.max_by_key(|(prefix, _)| prefix.len()).filter(|_| wanted.bytes.len() <= MAX_PROBES) else {
+        let Some((prefix, index)) = paths
+            .max_by_key(|(prefix, _)| prefix.len())
+            .filter(|_| wanted.bytes.len() <= MAX_PROBES)
+        else {
             return Ok(None);
         };
         let prefixes = encode(index.desc(), &prefix)?;
-        let ranges = prefixes.iter().flatten().collect::<BTreeSet<_>>().into_iter().map(|prefix| prefix_range(prefix.to_vec()));
+        let ranges = prefixes
+            .iter()
+            .flatten()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .map(|prefix| prefix_range(prefix.to_vec()));
         let (own, width) = (table.desc().key_columns(), self.parts.len());
-        let columns = if self.index == Some(index.relation().id) { (width..width + own.len()).collect() } else { own };
+        let columns = if self.index == Some(index.relation().id) {
+            (width..width + own.len()).collect()
+        } else {
+            own
+        };
         let mut batches = index.scan(ranges.collect(), columns, None)?;
         while let Some(rows) = batches.try_next().await? {
-            keys.extend(table.desc().key_codec()?.encode(rows.columns(), rows.num_rows())?.iter().flatten().map(<[u8]>::to_vec));
+            keys.extend(
+                table
+                    .desc()
+                    .key_codec()?
+                    .encode(rows.columns(), rows.num_rows())?
+                    .iter()
+                    .flatten()
+                    .map(<[u8]>::to_vec),
+            );
             if keys.len() > MAX_CANDIDATES {
                 return Ok(None);
             }
@@ -248,7 +331,9 @@ impl KeySpec {
             super::changes::TableWriteSet::fit(&mut changes, table.relation())?;
             keys.extend(changes.candidates(self, &wanted.bytes)?);
             if let Some(spilled) = &changes.spilled {
-                let Some(more) = Box::pin(spilled.candidates(self, &wanted.bytes)).await? else { return Ok(None) };
+                let Some(more) = Box::pin(spilled.candidates(self, &wanted.bytes)).await? else {
+                    return Ok(None);
+                };
                 keys.extend(more);
             }
         }
@@ -256,9 +341,20 @@ impl KeySpec {
     }
 
     /// The values that occur more than once in the stored rows of an index, batch by batch. They are neighbours there.
-    pub fn repeated_in(&self, point: &ReadPoint, index: ObjectId) -> Result<BoxStream<'_, Result<EncodedKeyValues>>> {
-        let columns = if self.index.is_some() { self.order.clone() } else { self.parts.iter().filter_map(KeyPart::column).collect() };
-        let (batches, mut last) = (RelationReader::new(point, index)?.scan(vec![(Unbounded, Unbounded)], columns, None)?, Vec::new());
+    pub fn repeated_in(
+        &self,
+        point: &ReadPoint,
+        index: ObjectId,
+    ) -> Result<BoxStream<'_, Result<EncodedKeyValues>>> {
+        let columns = if self.index.is_some() {
+            self.order.clone()
+        } else {
+            self.parts.iter().filter_map(KeyPart::column).collect()
+        };
+        let (batches, mut last) = (
+            RelationReader::new(point, index)?.scan(vec![(Unbounded, Unbounded)], columns, None)?,
+            Vec::new(),
+        );
         Ok(Box::pin(batches.map(move |rows| {
             let repeats = |_, value: &[u8]| std::mem::replace(&mut last, value.to_vec()) == value;
             self.encoded(rows?.columns().to_vec(), None)?.distinct(repeats)
@@ -283,7 +379,13 @@ impl MatchingRows {
         while bytes <= max_bytes
             && let Some(rows) = self.candidates.try_next().await?
         {
-            let matches = self.spec.values(&rows)?.bytes.iter().map(|value| Some(value.is_some_and(|value| set.contains(value)))).collect();
+            let matches = self
+                .spec
+                .values(&rows)?
+                .bytes
+                .iter()
+                .map(|value| Some(value.is_some_and(|value| set.contains(value))))
+                .collect();
             let rows = filter_record_batch(&rows, &matches)?;
             if rows.num_rows() > 0 {
                 bytes += super::spilled::working_bytes(&rows);

@@ -36,7 +36,12 @@ impl LockGuard {
     }
 
     /// See [`RemoteLocks::is_written_since`].
-    pub async fn is_written_since(&mut self, table: ObjectId, rows: Vec<u64>, since: (u64, Epoch)) -> Result<bool> {
+    pub async fn is_written_since(
+        &mut self,
+        table: ObjectId,
+        rows: Vec<u64>,
+        since: (u64, Epoch),
+    ) -> Result<bool> {
         match self {
             LockGuard::Local(held) => Ok(held.locks.is_written_since(table, &rows, since)),
             LockGuard::Remote(remote, _) => remote.is_written_since(table, rows, since).await,
@@ -52,7 +57,8 @@ impl LockGuard {
                 all.extend(more);
             }
             // A session's locks are all local or all remote.
-            (LockGuard::Local(_), LockGuard::Remote(..)) | (LockGuard::Remote(..), LockGuard::Local(_)) => {
+            (LockGuard::Local(_), LockGuard::Remote(..))
+            | (LockGuard::Remote(..), LockGuard::Local(_)) => {
                 debug_assert!(false, "locks in two places")
             }
         }
@@ -67,7 +73,11 @@ impl LockGuard {
     }
 
     /// Hands changes to their tables, which keep the locks until the changes are visible.
-    pub async fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, tables: &dyn DmlSink) -> Result<WriteReceipt> {
+    pub async fn write(
+        &mut self,
+        changes: Vec<(ObjectId, DmlChanges)>,
+        tables: &dyn DmlSink,
+    ) -> Result<WriteReceipt> {
         match self {
             LockGuard::Local(_) => tables.write(changes).await,
             LockGuard::Remote(keeper, others) => {

@@ -72,11 +72,18 @@ fn includes(load: &LockTag, row: &LockTag) -> bool {
 
 impl LockTableState {
     fn row_holders<'a>(&'a self, load: &'a LockTag) -> impl Iterator<Item = LockOwner> {
-        self.holders.iter().filter(|(row, _)| includes(load, row)).flat_map(|(_, holders)| holders).map(|(holder, ..)| *holder)
+        self.holders
+            .iter()
+            .filter(|(row, _)| includes(load, row))
+            .flat_map(|(_, holders)| holders)
+            .map(|(holder, ..)| *holder)
     }
 
     fn wake_waiters_of(&self, owner: LockOwner) {
-        self.wakers.values().filter(|(blocker, _)| *blocker == owner).for_each(|(_, waker)| waker.notify_one());
+        self.wakers
+            .values()
+            .filter(|(blocker, _)| *blocker == owner)
+            .for_each(|(_, waker)| waker.notify_one());
     }
 
     /// The owners that block a claim. A new shared claim on a named lock also queues behind exclusive waiters, and a row
@@ -86,15 +93,30 @@ impl LockTableState {
             return self.row_holders(lockable).filter(|holder| *holder != owner).collect();
         }
         let holders = self.holders.get(lockable).map_or(&[][..], Vec::as_slice);
-        let conflicting = holders.iter().filter(|(holder, mode, _)| *holder != owner && (*mode || *is_exclusive));
+        let conflicting =
+            holders.iter().filter(|(holder, mode, _)| *holder != owner && (*mode || *is_exclusive));
         let mut blockers: Vec<LockOwner> = conflicting.map(|(holder, ..)| *holder).collect();
-        if !is_exclusive && matches!(lockable.1, LockResource::Named(_)) && holders.iter().all(|(holder, ..)| *holder != owner) {
-            let is_ahead = |(other, claim): &(&LockOwner, &LockClaim)| **other != owner && claim.1 && claim.0 == *lockable;
+        if !is_exclusive
+            && matches!(lockable.1, LockResource::Named(_))
+            && holders.iter().all(|(holder, ..)| *holder != owner)
+        {
+            let is_ahead = |(other, claim): &(&LockOwner, &LockClaim)| {
+                **other != owner && claim.1 && claim.0 == *lockable
+            };
             blockers.extend(self.waits.iter().filter(is_ahead).map(|(other, _)| *other));
         }
-        blockers.extend(self.loads.iter().filter(|(holder, load)| *holder != owner && includes(load, lockable)).map(|(holder, _)| *holder));
-        let is_ahead = |load: &LockTag| includes(load, lockable) && self.row_holders(load).all(|holder| holder != owner);
-        blockers.extend(self.waits.iter().filter(|(_, (load, _))| is_ahead(load)).map(|(waiter, _)| *waiter));
+        blockers.extend(
+            self.loads
+                .iter()
+                .filter(|(holder, load)| *holder != owner && includes(load, lockable))
+                .map(|(holder, _)| *holder),
+        );
+        let is_ahead = |load: &LockTag| {
+            includes(load, lockable) && self.row_holders(load).all(|holder| holder != owner)
+        };
+        blockers.extend(
+            self.waits.iter().filter(|(_, (load, _))| is_ahead(load)).map(|(waiter, _)| *waiter),
+        );
         blockers
     }
 
@@ -103,7 +125,8 @@ impl LockTableState {
             return self.loads.push((owner, lockable.clone()));
         }
         let holders = self.holders.entry(lockable.clone()).or_default();
-        match holders.iter_mut().find(|(holder, mode, _)| *holder == owner && mode == is_exclusive) {
+        match holders.iter_mut().find(|(holder, mode, _)| *holder == owner && mode == is_exclusive)
+        {
             Some((.., count)) => *count += 1,
             None => holders.push((owner, *is_exclusive, 1)),
         }
@@ -132,7 +155,8 @@ impl LockTableState {
                 self.waits.remove(&owner);
                 self.wake_waiters_of(owner);
                 let message = "deadlock detected: transactions wait for each other's locks";
-                return Err(Error::new(ErrorKind::Conflict, SqlState("40P01"), message).with_hint("Run the transaction again."));
+                return Err(Error::new(ErrorKind::Conflict, SqlState("40P01"), message)
+                    .with_hint("Run the transaction again."));
             }
             if let Some(claim) = self.waits.get(&other).filter(|_| seen.insert(other)) {
                 open.extend(self.blockers(other, claim));
@@ -144,20 +168,37 @@ impl LockTableState {
 
 /// The claims for a target, sorted so that two statements over the same rows cannot deadlock.
 fn claims(table: ObjectId, target: LockTarget<'_>) -> Vec<LockClaim> {
-    let named = |name: &[u8], is_exclusive: bool| ((table, LockResource::Named(name.into())), is_exclusive);
+    let named =
+        |name: &[u8], is_exclusive: bool| ((table, LockResource::Named(name.into())), is_exclusive);
     let mut claims: Vec<LockClaim> = match target {
-        LockTarget::Shared(names) => names.iter().flatten().map(|name| named(name, false)).collect(),
-        LockTarget::Exclusive(names) => names.iter().flatten().map(|name| named(name, true)).collect(),
+        LockTarget::Shared(names) => {
+            names.iter().flatten().map(|name| named(name, false)).collect()
+        }
+        LockTarget::Exclusive(names) => {
+            names.iter().flatten().map(|name| named(name, true)).collect()
+        }
         LockTarget::Rows(Some(keys)) if keys.is_empty() => vec![named(DEFINITION_LOCK, false)],
         LockTarget::Rows(Some(keys)) | LockTarget::SharedRows(keys) if keys.len() <= MAX_ROWS => {
             let is_exclusive = matches!(target, LockTarget::Rows(_));
-            let rows = keys.iter().flatten().map(|key| ((table, LockResource::Row(key.into())), is_exclusive));
-            [named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), false)].into_iter().chain(rows).collect()
+            let rows = keys
+                .iter()
+                .flatten()
+                .map(|key| ((table, LockResource::Row(key.into())), is_exclusive));
+            [named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), false)]
+                .into_iter()
+                .chain(rows)
+                .collect()
         }
         LockTarget::Load(rows) => {
-            vec![named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), false), ((table, LockResource::Load(rows.into())), true)]
+            vec![
+                named(DEFINITION_LOCK, false),
+                ((table, LockResource::AllRows), false),
+                ((table, LockResource::Load(rows.into())), true),
+            ]
         }
-        LockTarget::Rows(_) | LockTarget::SharedRows(_) => vec![named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), true)],
+        LockTarget::Rows(_) | LockTarget::SharedRows(_) => {
+            vec![named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), true)]
+        }
     };
     claims.sort_unstable();
     claims.dedup();
@@ -245,7 +286,8 @@ impl LocalLockGuard {
 
     /// A second guard for the locks that keep DDL off the written tables. A commit holds it until it knows its outcome.
     pub fn writer_locks(&self) -> LocalLockGuard {
-        let claims: Vec<LockClaim> = self.claims.iter().filter(|claim| is_writer_lock(claim)).cloned().collect();
+        let claims: Vec<LockClaim> =
+            self.claims.iter().filter(|claim| is_writer_lock(claim)).cloned().collect();
         let mut state = self.locks.state.lock();
         claims.iter().for_each(|claim| state.take(self.owner, claim));
         LocalLockGuard { locks: self.locks.clone(), owner: self.owner, claims }
@@ -299,12 +341,19 @@ mod tests {
         let (mut a, mut b) = (locks.none(1), locks.none(2));
         assert!(!a.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x", b"y"])))).await.unwrap());
         assert!(!a.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))).await.unwrap(), "again");
-        assert!(!b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"z"])))).await.unwrap(), "other rows do not meet");
+        assert!(
+            !b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"z"])))).await.unwrap(),
+            "other rows do not meet"
+        );
         let taken = keys(&[b"y"]);
-        let waits = tokio::time::timeout(Duration::from_millis(20), b.lock(TABLE, LockTarget::Rows(Some(&taken))));
+        let waits = tokio::time::timeout(
+            Duration::from_millis(20),
+            b.lock(TABLE, LockTarget::Rows(Some(&taken))),
+        );
         assert!(waits.await.is_err());
-        let later =
-            spawn::task("waiter", async move { b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"y"])))).await.map(|waited| (waited, b)) });
+        let later = spawn::task("waiter", async move {
+            b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"y"])))).await.map(|waited| (waited, b))
+        });
         tokio::task::yield_now().await;
         drop(a);
         let (waited, b) = later.await.unwrap().unwrap();
@@ -319,9 +368,15 @@ mod tests {
         let locks = RowLocks::default();
         let (mut a, mut b) = (locks.none(1), locks.none(2));
         assert!(a.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))));
-        assert!(!b.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"w", b"x"])))) && !b.try_lock(TABLE, LockTarget::Rows(None)));
+        assert!(
+            !b.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"w", b"x"]))))
+                && !b.try_lock(TABLE, LockTarget::Rows(None))
+        );
         assert!(b.is_empty() && a.try_lock(TABLE, LockTarget::Rows(None)), "nothing was taken");
-        assert!(!b.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"w"])))) && b.try_lock(ObjectId(2), LockTarget::Rows(None)));
+        assert!(
+            !b.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"w"]))))
+                && b.try_lock(ObjectId(2), LockTarget::Rows(None))
+        );
         drop(a);
         assert!(b.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"w"])))));
     }
@@ -345,9 +400,14 @@ mod tests {
         let (mut a, mut b) = (locks.none(1), locks.none(2));
         a.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))).await.unwrap();
         b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"y"])))).await.unwrap();
-        let waiting = spawn::task("waiter", async move { a.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"y"])))).await });
+        let waiting = spawn::task("waiter", async move {
+            a.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"y"])))).await
+        });
         clock::sleep(Duration::from_millis(10)).await;
-        assert_eq!(b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))).await.unwrap_err().sqlstate().0, "40P01");
+        assert_eq!(
+            b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))).await.unwrap_err().sqlstate().0,
+            "40P01"
+        );
         drop(b);
         assert!(waiting.await.unwrap().unwrap());
     }
@@ -357,11 +417,19 @@ mod tests {
         let locks = RowLocks::default();
         let (mut a, mut b, mut c) = (locks.none(1), locks.none(2), locks.none(3));
         let name = keys(&[b"n"]);
-        assert!(a.try_lock(TABLE, LockTarget::Shared(&name)) && !b.try_lock(TABLE, LockTarget::Exclusive(&name)));
-        let waiting = spawn::task("waiter", async move { b.lock(TABLE, LockTarget::Exclusive(&keys(&[b"n"]))).await });
+        assert!(
+            a.try_lock(TABLE, LockTarget::Shared(&name))
+                && !b.try_lock(TABLE, LockTarget::Exclusive(&name))
+        );
+        let waiting = spawn::task("waiter", async move {
+            b.lock(TABLE, LockTarget::Exclusive(&keys(&[b"n"]))).await
+        });
         clock::sleep(Duration::from_millis(10)).await;
         assert!(!c.try_lock(TABLE, LockTarget::Shared(&name)));
-        assert!(a.try_lock(TABLE, LockTarget::Shared(&name)), "a holder does not wait for its waiter");
+        assert!(
+            a.try_lock(TABLE, LockTarget::Shared(&name)),
+            "a holder does not wait for its waiter"
+        );
         drop(a);
         assert!(waiting.await.unwrap().unwrap());
     }
@@ -372,7 +440,14 @@ mod tests {
         let (mut a, mut b) = (locks.none(1), locks.none(2));
         let many: Vec<Vec<u8>> = (0..=MAX_ROWS).map(|i| i.to_be_bytes().to_vec()).collect();
         a.lock(TABLE, LockTarget::Rows(Some(&BinaryArray::from_iter_values(many)))).await.unwrap();
-        assert!(tokio::time::timeout(Duration::from_millis(20), b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"q"]))))).await.is_err());
+        assert!(
+            tokio::time::timeout(
+                Duration::from_millis(20),
+                b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"q"]))))
+            )
+            .await
+            .is_err()
+        );
         assert!(!b.lock(ObjectId(2), LockTarget::Rows(Some(&keys(&[b"q"])))).await.unwrap());
     }
 }

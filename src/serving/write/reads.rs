@@ -36,19 +36,39 @@ impl ReadLog {
     }
 
     /// Whether the ranges of a relation have the same stored rows at both points.
-    pub async fn is_unchanged(&self, relation: ObjectId, before: &ReadPoint, now: &ReadPoint) -> Result<bool> {
-        let ranges: Vec<TableKeyRange> = self.0.lock().get(&relation).into_iter().flatten().cloned().collect();
-        let stored = |point: &ReadPoint| RelationReader::new(&point.clone().with_changes(WriteSet::default()).logged(None), relation);
+    pub async fn is_unchanged(
+        &self,
+        relation: ObjectId,
+        before: &ReadPoint,
+        now: &ReadPoint,
+    ) -> Result<bool> {
+        let ranges: Vec<TableKeyRange> =
+            self.0.lock().get(&relation).into_iter().flatten().cloned().collect();
+        let stored = |point: &ReadPoint| {
+            RelationReader::new(
+                &point.clone().with_changes(WriteSet::default()).logged(None),
+                relation,
+            )
+        };
         let (before, now, hasher) = (stored(before)?, stored(now)?, RandomState::new());
-        Ok(before.epoch() == now.epoch() || digest(&before, &ranges, &hasher).await? == digest(&now, &ranges, &hasher).await?)
+        Ok(before.epoch() == now.epoch()
+            || digest(&before, &ranges, &hasher).await? == digest(&now, &ranges, &hasher).await?)
     }
 }
 
 /// A sum of row hashes, which does not depend on how the rows are batched.
-async fn digest(reader: &RelationReader, ranges: &[TableKeyRange], hasher: &RandomState) -> Result<u128> {
-    let (mut batches, mut sum) = (reader.scan(ranges.to_vec(), (0..reader.schema().fields().len()).collect(), None)?, 0);
+async fn digest(
+    reader: &RelationReader,
+    ranges: &[TableKeyRange],
+    hasher: &RandomState,
+) -> Result<u128> {
+    let (mut batches, mut sum) =
+        (reader.scan(ranges.to_vec(), (0..reader.schema().fields().len()).collect(), None)?, 0);
     while let Some(batch) = batches.try_next().await? {
-        sum += row_bytes(batch.columns())?.iter().map(|row| u128::from(hasher.hash_one(row))).sum::<u128>();
+        sum += row_bytes(batch.columns())?
+            .iter()
+            .map(|row| u128::from(hasher.hash_one(row)))
+            .sum::<u128>();
     }
     Ok(sum)
 }

@@ -27,7 +27,13 @@ pub struct SortedRows {
 
 impl RowSorter {
     pub fn new(store: &Store) -> Self {
-        RowSorter { store: store.clone(), spilled: None, pending: Vec::new(), pending_bytes: 0, count: 0 }
+        RowSorter {
+            store: store.clone(),
+            spilled: None,
+            pending: Vec::new(),
+            pending_bytes: 0,
+            count: 0,
+        }
     }
 
     /// Leaves out the rows whose key is NULL.
@@ -48,7 +54,9 @@ impl RowSorter {
 
     pub(super) async fn flush(&mut self) -> Result<()> {
         let Some(first) = self.pending.first() else { return Ok(()) };
-        let spilled = self.spilled.get_or_insert_with(|| SpilledRows::new(&self.store, None, first.rows.schema()));
+        let spilled = self
+            .spilled
+            .get_or_insert_with(|| SpilledRows::new(&self.store, None, first.rows.schema()));
         self.pending_bytes = 0;
         spilled.add(std::mem::take(&mut self.pending)).await
     }
@@ -57,13 +65,20 @@ impl RowSorter {
     pub async fn sorted(&mut self) -> Result<BoxStream<'static, Result<SortedRows>>> {
         self.flush().await?;
         let mut last: Option<Vec<u8>> = None;
-        let batches = futures::stream::iter(self.spilled.as_ref().map(|rows| rows.read_since(Epoch::ZERO))).flatten();
+        let batches =
+            futures::stream::iter(self.spilled.as_ref().map(|rows| rows.read_since(Epoch::ZERO)))
+                .flatten();
         Ok(Box::pin(batches.map(move |batch| {
             let batch = batch?;
             let keys = BinaryArray::from_iter_values(
-                (0..batch.keys.len()).map(|row| batch.keys.value(row)).map(|key| &key[..key.len() - size_of::<u64>()]),
+                (0..batch.keys.len())
+                    .map(|row| batch.keys.value(row))
+                    .map(|key| &key[..key.len() - size_of::<u64>()]),
             );
-            let repeated = std::iter::once(last.as_deref()).chain(&keys).zip(&keys).position(|(before, key)| before == key);
+            let repeated = std::iter::once(last.as_deref())
+                .chain(&keys)
+                .zip(&keys)
+                .position(|(before, key)| before == key);
             last = Some(keys.value(keys.len() - 1).to_vec());
             Ok(SortedRows { keys, rows: batch.rows, repeated })
         })))

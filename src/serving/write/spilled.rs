@@ -49,15 +49,22 @@ impl SpilledChanges {
     }
 
     /// The table keys of rows that may have some distinct values; `None`: too many.
-    pub(super) async fn candidates(&self, spec: &KeySpec, values: &BinaryArray) -> Result<Option<Vec<Vec<u8>>>> {
+    pub(super) async fn candidates(
+        &self,
+        spec: &KeySpec,
+        values: &BinaryArray,
+    ) -> Result<Option<Vec<Vec<u8>>>> {
         let mut all = self.secondary.lock().await;
         // An index is built anew after an interruption, and after a rollback, which may uncover rows that it has not seen.
         let known = all.remove(&spec.map_name()).filter(|(epoch, _)| self.rows.includes(*epoch));
-        let (entered, mut index) = known.unwrap_or_else(|| (Epoch::ZERO, RowSorter::new(self.rows.store())));
+        let (entered, mut index) =
+            known.unwrap_or_else(|| (Epoch::ZERO, RowSorter::new(self.rows.store())));
         let mut new = self.rows.read_since(entered);
         while let Some(TableWrite { keys, rows, tombstones, .. }) = new.try_next().await? {
-            let is_live = not(&tombstones.unwrap_or_else(|| BooleanBuffer::new_unset(keys.len()).into()))?;
-            let keys = filter_record_batch(&positional(vec![Arc::new(keys)], rows.num_rows())?, &is_live)?;
+            let is_live =
+                not(&tombstones.unwrap_or_else(|| BooleanBuffer::new_unset(keys.len()).into()))?;
+            let keys =
+                filter_record_batch(&positional(vec![Arc::new(keys)], rows.num_rows())?, &is_live)?;
             index.add(&spec.values(&filter_record_batch(&rows, &is_live)?)?.bytes, &keys).await?;
         }
         index.flush().await?;
@@ -66,7 +73,10 @@ impl SpilledChanges {
         let Some(index) = &index.spilled else { return Ok(Some(keys)) };
         let values = eddyline_types::key::sorted(values)?.0;
         for at in (0..values.len()).step_by(LOOKUP_SIZE) {
-            let Some(found) = index.get_prefixes(&values.slice(at, LOOKUP_SIZE.min(values.len() - at)), LOOKUP_SIZE).await? else {
+            let Some(found) = index
+                .get_prefixes(&values.slice(at, LOOKUP_SIZE.min(values.len() - at)), LOOKUP_SIZE)
+                .await?
+            else {
                 return Ok(None);
             };
             keys.extend(found.column(0).as_binary::<i32>().iter().flatten().map(<[u8]>::to_vec));
@@ -93,17 +103,30 @@ impl SpilledChanges {
 }
 
 /// Adds rows with all stored columns to a write. Those with temporary row IDs become inserts.
-pub fn append(part: &mut DmlChanges, rows: RecordBatch, tombstones: Option<BooleanArray>, row_id: Option<usize>) -> Result<()> {
-    let is_gone = tombstones.map_or_else(|| BooleanBuffer::new_unset(rows.num_rows()), |bits| bits.values().clone());
-    let chosen = |rows: &RecordBatch, mask: BooleanBuffer, weight| weighted(&filter_record_batch(rows, &BooleanArray::from(mask))?, weight);
+pub fn append(
+    part: &mut DmlChanges,
+    rows: RecordBatch,
+    tombstones: Option<BooleanArray>,
+    row_id: Option<usize>,
+) -> Result<()> {
+    let is_gone = tombstones
+        .map_or_else(|| BooleanBuffer::new_unset(rows.num_rows()), |bits| bits.values().clone());
+    let chosen = |rows: &RecordBatch, mask: BooleanBuffer, weight| {
+        weighted(&filter_record_batch(rows, &BooleanArray::from(mask))?, weight)
+    };
     let Some(row_id) = row_id else {
         part.inserts.extend(chosen(&rows, !&is_gone, 1)?);
         part.changes.extend(chosen(&rows, is_gone, -1)?);
         return Ok(());
     };
     let mut without_id = rows.clone();
-    let is_stored: BooleanBuffer =
-        without_id.remove_column(row_id).as_primitive::<Int64Type>().values().iter().map(|id| *id >= 0).collect();
+    let is_stored: BooleanBuffer = without_id
+        .remove_column(row_id)
+        .as_primitive::<Int64Type>()
+        .values()
+        .iter()
+        .map(|id| *id >= 0)
+        .collect();
     part.inserts.extend(chosen(&without_id, &!&is_stored & &!&is_gone, 1)?);
     part.changes.extend(chosen(&rows, &is_stored & &is_gone, -1)?);
     part.changes.extend(chosen(&rows, &is_stored & &!&is_gone, 1)?);

@@ -30,29 +30,51 @@ pub struct StatementRows {
 
 impl StatementRows {
     /// Computes the first part, which ends after `part_bytes`.
-    pub async fn start(serving: &ServingEngine, point: &ReadPoint, request: &DmlExecution<'_>, part_bytes: usize) -> Result<Self> {
+    pub async fn start(
+        serving: &ServingEngine,
+        point: &ReadPoint,
+        request: &DmlExecution<'_>,
+        part_bytes: usize,
+    ) -> Result<Self> {
         let relation = point.relation(request.relation)?.0;
         // The new rows start where the plan's old rows end.
-        if request.kind == DmlKind::Update && request.rows.output.fields().len() != 2 * relation.columns.len() {
+        if request.kind == DmlKind::Update
+            && request.rows.output.fields().len() != 2 * relation.columns.len()
+        {
             return Err(altered(&relation));
         }
         if let Some((read, exprs)) = &request.short {
-            let rows = completed(&relation, short_rows(point, read.as_ref(), exprs, request).await?, request).await?;
+            let rows = completed(
+                &relation,
+                short_rows(point, read.as_ref(), exprs, request).await?,
+                request,
+            )
+            .await?;
             return Ok(StatementRows { rows, relation, rest: None, part_bytes });
         }
         let DmlExecution { rows: query, parameters, cancel, .. } = *request;
         // The query engine reports a table that was altered, and splits large results.
-        let is_altered = request.kind == DmlKind::Delete && query.output.fields().len() != relation.columns.len();
+        let is_altered = request.kind == DmlKind::Delete
+            && query.output.fields().len() != relation.columns.len();
         if let Some(plan) = request.direct.filter(|_| !is_altered)
-            && let Some(rows) = crate::direct::run(point, None, plan, parameters, &query.output).await?
+            && let Some(rows) =
+                crate::direct::run(point, None, plan, parameters, &query.output).await?
             && super::spilled::working_bytes(&rows) <= part_bytes
         {
             let rows = completed(&relation, rows, request).await?;
             return Ok(StatementRows { rows, relation, rest: None, part_bytes });
         }
-        let all =
-            Box::pin(serving.query(point, QueryRun { query, parameters, cancel, optimize: true, without_rule: "", profile: None })).await?;
-        let mut this = StatementRows { rows: RecordBatch::new_empty(all.schema), relation, rest: Some(all.rows), part_bytes };
+        let all = Box::pin(serving.query(
+            point,
+            QueryRun { query, parameters, cancel, optimize: true, without_rule: "", profile: None },
+        ))
+        .await?;
+        let mut this = StatementRows {
+            rows: RecordBatch::new_empty(all.schema),
+            relation,
+            rest: Some(all.rows),
+            part_bytes,
+        };
         Box::pin(this.advance(serving, request)).await?;
         Ok(this)
     }
@@ -63,7 +85,11 @@ impl StatementRows {
     }
 
     /// Computes the next part.
-    pub async fn advance(&mut self, serving: &ServingEngine, request: &DmlExecution<'_>) -> Result<()> {
+    pub async fn advance(
+        &mut self,
+        serving: &ServingEngine,
+        request: &DmlExecution<'_>,
+    ) -> Result<()> {
         let schema = self.rows.schema();
         self.rows = RecordBatch::new_empty(schema.clone());
         let held = serving.reserve("rows that a statement changes");
@@ -87,13 +113,21 @@ impl StatementRows {
             }
         }
         let join = move || concat_batches(&schema, &batches);
-        let rows = if bytes < HEAVY_BYTES { join()? } else { spawn::query(async move { join() }).await.map_err(task_failed)?? };
+        let rows = if bytes < HEAVY_BYTES {
+            join()?
+        } else {
+            spawn::query(async move { join() }).await.map_err(task_failed)??
+        };
         self.rows = completed(&self.relation, rows, request).await?;
         Ok(())
     }
 }
 
-async fn completed(relation: &Relation, mut rows: RecordBatch, request: &DmlExecution<'_>) -> Result<RecordBatch> {
+async fn completed(
+    relation: &Relation,
+    mut rows: RecordBatch,
+    request: &DmlExecution<'_>,
+) -> Result<RecordBatch> {
     if let Some((numbers, numbered)) = request.numbered {
         rows = numbers.fill(rows, numbered).await?;
     }
@@ -114,15 +148,26 @@ async fn short_rows(
     let rows = stored.as_ref().map_or(1, RecordBatch::num_rows);
     let mut columns: Vec<ArrayRef> = stored.iter().flat_map(|b| b.columns()).cloned().collect();
     for parameter in request.parameters {
-        columns.push(if rows == 1 { parameter.clone() } else { arrow::compute::take(parameter, &UInt32Array::from(vec![0; rows]), None)? });
+        columns.push(if rows == 1 {
+            parameter.clone()
+        } else {
+            arrow::compute::take(parameter, &UInt32Array::from(vec![0; rows]), None)?
+        });
     }
-    let now = arrow::array::TimestampMicrosecondArray::from_value(eddyline_env::clock::StatementTime::current().transaction as i64, rows);
+    let now = arrow::array::TimestampMicrosecondArray::from_value(
+        eddyline_env::clock::StatementTime::current().transaction as i64,
+        rows,
+    );
     columns.push(Arc::new(now.with_timezone("UTC")));
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
     let input = positional(columns, rows)?;
     let output = exprs.iter().zip(request.rows.output.fields()).map(|(expr, field)| {
         let column = expr.evaluate_strict(&input)?;
-        if column.data_type() == field.data_type() { Ok(column) } else { eddyline_expr::assignment::assign(&column, field.data_type()) }
+        if column.data_type() == field.data_type() {
+            Ok(column)
+        } else {
+            eddyline_expr::assignment::assign(&column, field.data_type())
+        }
     });
     let output = output.collect::<Result<Vec<_>>>()?;
     Ok(RecordBatch::try_new_with_options(request.rows.output.clone(), output, &options)?)

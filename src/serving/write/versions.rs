@@ -38,18 +38,31 @@ pub(super) struct RecentWrites([HashMap<(ObjectId, u64), (u64, Epoch)>; 2]);
 impl RecentWrites {
     pub fn record(&mut self, rows: WrittenRows, receipt: &WriteReceipt) {
         for (table, keys) in rows.0 {
-            let Some((_, generation)) = receipt.jobs.iter().find(|(job, _)| *job == table.into()) else { continue };
+            let Some((_, generation)) = receipt.jobs.iter().find(|(job, _)| *job == table.into())
+            else {
+                continue;
+            };
             if self.0[0].len() >= RECORDED_ROWS {
                 self.0.swap(0, 1);
                 self.0[0].clear();
             }
-            self.0[0].extend(keys.iter().flatten().map(|key| ((table, key_hash(key)), (*generation, receipt.epoch))));
+            self.0[0].extend(
+                keys.iter()
+                    .flatten()
+                    .map(|key| ((table, key_hash(key)), (*generation, receipt.epoch))),
+            );
         }
     }
 
     /// A write of another generation does not count: it may have been rolled back.
-    pub fn is_written_since(&self, table: ObjectId, rows: &[u64], (generation, epoch): (u64, Epoch)) -> bool {
-        let mut last = rows.iter().filter_map(|row| self.0.iter().find_map(|half| half.get(&(table, *row))));
+    pub fn is_written_since(
+        &self,
+        table: ObjectId,
+        rows: &[u64],
+        (generation, epoch): (u64, Epoch),
+    ) -> bool {
+        let mut last =
+            rows.iter().filter_map(|row| self.0.iter().find_map(|half| half.get(&(table, *row))));
         last.any(|(of, at)| *of == generation && *at > epoch)
     }
 }

@@ -33,9 +33,15 @@ struct AdvisoryLockMode {
 impl SessionControl {
     /// The name of a key, which is one `bigint` or two `integer`s; `None`: it has a NULL.
     fn lock_name(&self, arguments: &[ScalarValue]) -> Result<Option<Vec<u8>>> {
-        let key: Option<Vec<i64>> = arguments.iter().map(|argument| number(Some(argument))).collect();
-        if !(1..=2).contains(&arguments.len()) || key.is_none() && !arguments.iter().any(ScalarValue::is_null) {
-            return Err(Error::user(SqlState::UNDEFINED_FUNCTION, "an advisory lock takes one bigint or two integers"));
+        let key: Option<Vec<i64>> =
+            arguments.iter().map(|argument| number(Some(argument))).collect();
+        if !(1..=2).contains(&arguments.len())
+            || key.is_none() && !arguments.iter().any(ScalarValue::is_null)
+        {
+            return Err(Error::user(
+                SqlState::UNDEFINED_FUNCTION,
+                "an advisory lock takes one bigint or two integers",
+            ));
         }
         Ok(key.map(|key| format!("{key:?}{}", self.entry.options().database).into_bytes()))
     }
@@ -51,10 +57,17 @@ impl SessionControl {
 
     async fn lock(&self, name: Vec<u8>, request: AdvisoryLockMode) -> Result<bool> {
         let mut held = self.frontend.no_locks(self.advisory_owner());
-        let home =
-            if matches!(held, LockGuard::Local(_)) { ObjectId(0) } else { idempotency::internal_table(&self.frontend, TABLE).await?.id };
+        let home = if matches!(held, LockGuard::Local(_)) {
+            ObjectId(0)
+        } else {
+            idempotency::internal_table(&self.frontend, TABLE).await?.id
+        };
         let names = BinaryArray::from_iter_values([&name]);
-        let target = if request.is_exclusive { LockTarget::Exclusive(&names) } else { LockTarget::Shared(&names) };
+        let target = if request.is_exclusive {
+            LockTarget::Exclusive(&names)
+        } else {
+            LockTarget::Shared(&names)
+        };
         if request.waits {
             let millis = self.state.lock().lock_timeout_ms;
             locks::wait(&mut held, home, target, millis).await?;
@@ -88,11 +101,17 @@ pub(super) fn functions(control: &Arc<SessionControl>) -> Vec<ScalarUDF> {
             ("pg_try_advisory_lock", false, false),
             ("pg_try_advisory_xact_lock", false, true),
         ] {
-            let (own, request) = (control.clone(), AdvisoryLockMode { waits, ends_with_transaction, is_exclusive });
-            all.push(volatile(&format!("{name}{suffix}"), if waits { DataType::Utf8 } else { DataType::Boolean }, move |row| {
-                let Some(name) = own.lock_name(row)? else { return Ok(None) };
-                own.block_on(own.lock(name, request)).map(|is_locked| if waits { void() } else { Some(is_locked.into()) })
-            }));
+            let (own, request) =
+                (control.clone(), AdvisoryLockMode { waits, ends_with_transaction, is_exclusive });
+            all.push(volatile(
+                &format!("{name}{suffix}"),
+                if waits { DataType::Utf8 } else { DataType::Boolean },
+                move |row| {
+                    let Some(name) = own.lock_name(row)? else { return Ok(None) };
+                    own.block_on(own.lock(name, request))
+                        .map(|is_locked| if waits { void() } else { Some(is_locked.into()) })
+                },
+            ));
         }
         let own = control.clone();
         all.push(volatile(&format!("pg_advisory_unlock{suffix}"), DataType::Boolean, move |row| {

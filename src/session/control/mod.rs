@@ -82,8 +82,9 @@ impl SessionControl {
     /// Keeps the session's advisory locks held until the result is dropped.
     pub(crate) fn retain_advisory_locks(&self) -> Vec<SharedLockGuard> {
         let state = self.state.lock();
-        let of_transaction =
-            state.pending.iter().filter_map(|action| if let PendingAction::Lock(held) = action { Some(held) } else { None });
+        let of_transaction = state.pending.iter().filter_map(|action| {
+            if let PendingAction::Lock(held) = action { Some(held) } else { None }
+        });
         state.advisory.values().flatten().chain(of_transaction).cloned().collect()
     }
 
@@ -108,7 +109,12 @@ impl SessionControl {
         let pending = std::mem::take(&mut self.state.lock().pending);
         let sent = if is_committed { self.commit(pending).await } else { Ok(()) };
         sent.err()
-            .map(|error| Notice::warning("01000", format!("notifications may not have been sent: {}", error.message())))
+            .map(|error| {
+                Notice::warning(
+                    "01000",
+                    format!("notifications may not have been sent: {}", error.message()),
+                )
+            })
             .into_iter()
             .collect()
     }
@@ -119,20 +125,42 @@ impl SessionControl {
     }
 
     /// Calls a function in another language, until it returns or the statement is cancelled. The optimizer may do so on any thread.
-    pub fn call_routine(&self, routine: &Arc<Routine>, arguments: Vec<ArrayRef>, rows: usize) -> Result<ArrayRef> {
+    pub fn call_routine(
+        &self,
+        routine: &Arc<Routine>,
+        arguments: Vec<ArrayRef>,
+        rows: usize,
+    ) -> Result<ArrayRef> {
         let (cancel, (reply, answer)) = (self.entry.cancel(), std::sync::mpsc::channel());
-        let call = eddyline_udf::call(routine.clone(), arguments, rows, eddyline_udf::FailurePolicy::Abort, Arc::default());
+        let call = eddyline_udf::call(
+            routine.clone(),
+            arguments,
+            rows,
+            eddyline_udf::FailurePolicy::Abort,
+            Arc::default(),
+        );
         spawn::task("function call", async move { reply.send(cancel.race(call).await).is_ok() });
-        Ok(spawn::waiting(|| answer.recv()).map_err(|_| Error::internal("a function call has ended without a result"))??.values)
+        Ok(spawn::waiting(|| answer.recv())
+            .map_err(|_| Error::internal("a function call has ended without a result"))??
+            .values)
     }
 
     /// `pg_cancel_backend` and `pg_terminate_backend`, for the sessions of this frontend.
     fn signal(&self, user: &str, process_id: i64, terminates: bool) -> Result<bool> {
         let entries = self.frontend.registry().entries();
-        let Some(other) = entries.iter().find(|other| i64::from(other.key().process_id) == process_id) else { return Ok(false) };
+        let Some(other) =
+            entries.iter().find(|other| i64::from(other.key().process_id) == process_id)
+        else {
+            return Ok(false);
+        };
         let (catalog, owner) = (self.frontend.catalog(), other.options().user.as_str());
-        if !catalog.is_superuser(user) && (catalog.is_superuser(owner) || !catalog.roles_of(user).contains(owner)) {
-            return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "must be a member of the role whose session is signaled"));
+        if !catalog.is_superuser(user)
+            && (catalog.is_superuser(owner) || !catalog.roles_of(user).contains(owner))
+        {
+            return Err(Error::user(
+                SqlState::INSUFFICIENT_PRIVILEGE,
+                "must be a member of the role whose session is signaled",
+            ));
         }
         if terminates {
             other.terminate()
@@ -154,17 +182,27 @@ pub(crate) fn functions(control: &Arc<SessionControl>, user: &str) -> Vec<Scalar
     for (name, terminates) in [("pg_cancel_backend", false), ("pg_terminate_backend", true)] {
         let (control, user) = (control.clone(), user.to_owned());
         all.push(volatile(name, DataType::Boolean, move |row| {
-            number(row.first()).map(|id| control.signal(&user, id, terminates).map(ScalarValue::from)).transpose()
+            number(row.first())
+                .map(|id| control.signal(&user, id, terminates).map(ScalarValue::from))
+                .transpose()
         }));
     }
     let own = control.clone();
     all.push(volatile("pg_notify", DataType::Utf8, move |row| {
-        own.block_on(own.notify(&string(row.first()).unwrap_or_default(), &string(row.get(1)).unwrap_or_default())).map(|()| void())
+        own.block_on(own.notify(
+            &string(row.first()).unwrap_or_default(),
+            &string(row.get(1)).unwrap_or_default(),
+        ))
+        .map(|()| void())
     }));
     let own = control.clone();
     all.push(volatile("pg_sleep", DataType::Utf8, move |row| {
-        let seconds = row.first().and_then(|value| eddyline_expr::assignment::assign(&value.to_array().ok()?, &DataType::Float64).ok());
-        let Some(ScalarValue::Float64(Some(seconds))) = seconds.and_then(|array| ScalarValue::try_from_array(&array, 0).ok()) else {
+        let seconds = row.first().and_then(|value| {
+            eddyline_expr::assignment::assign(&value.to_array().ok()?, &DataType::Float64).ok()
+        });
+        let Some(ScalarValue::Float64(Some(seconds))) =
+            seconds.and_then(|array| ScalarValue::try_from_array(&array, 0).ok())
+        else {
             return Ok(None);
         };
         own.block_on(async {

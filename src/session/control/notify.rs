@@ -17,7 +17,8 @@ const MAX_PAYLOAD: usize = 7999;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Memory overhead of a queued notification.
-const ENTRY_BYTES: usize = size_of::<Notification>() + 2 * (size_of::<PendingAction>() + size_of::<QueuedNotification>());
+const ENTRY_BYTES: usize =
+    size_of::<Notification>() + 2 * (size_of::<PendingAction>() + size_of::<QueuedNotification>());
 
 /// A notification that waits for its transaction's commit.
 #[derive(Clone, PartialEq, Eq)]
@@ -35,7 +36,10 @@ pub(crate) struct NotificationRelay(Mutex<Option<u64>>);
 
 fn deliver(frontend: &Frontend, notifications: &[Arc<Notification>]) {
     for entry in frontend.registry().entries() {
-        notifications.iter().filter(|n| n.database == entry.options().database).for_each(|n| entry.inbox().deliver(n));
+        notifications
+            .iter()
+            .filter(|n| n.database == entry.options().database)
+            .for_each(|n| entry.inbox().deliver(n));
     }
 }
 
@@ -43,12 +47,19 @@ fn deliver(frontend: &Frontend, notifications: &[Arc<Notification>]) {
 fn relay(frontend: &Frontend) -> bool {
     let mut passed = frontend.relay().0.lock();
     let (catalog, entries) = (frontend.catalog(), frontend.registry().entries());
-    let (log, listeners) = (&catalog.notifications, || entries.iter().filter(|entry| entry.inbox().is_listening()));
-    match log.newest.len().checked_sub(log.count.saturating_sub(passed.unwrap_or(log.count)) as usize) {
+    let (log, listeners) =
+        (&catalog.notifications, || entries.iter().filter(|entry| entry.inbox().is_listening()));
+    match log
+        .newest
+        .len()
+        .checked_sub(log.count.saturating_sub(passed.unwrap_or(log.count)) as usize)
+    {
         Some(first) => deliver(frontend, &log.newest[first..]),
-        None => {
-            listeners().for_each(|entry| entry.inbox().end(Error::unavailable("terminating connection because notifications were missed")))
-        }
+        None => listeners().for_each(|entry| {
+            entry
+                .inbox()
+                .end(Error::unavailable("terminating connection because notifications were missed"))
+        }),
     }
     *passed = listeners().next().map(|_| log.count);
     passed.is_some()
@@ -67,8 +78,16 @@ impl SessionControl {
             (length, _) if length > MAX_CHANNEL => "channel name too long",
             (_, length) if length > MAX_PAYLOAD => "payload string too long",
             _ => {
-                let (database, sender) = (self.entry.options().database.clone(), self.entry.key().process_id);
-                return self.queue(Notification { database, channel: channel.into(), payload: payload.into(), sender }).await;
+                let (database, sender) =
+                    (self.entry.options().database.clone(), self.entry.key().process_id);
+                return self
+                    .queue(Notification {
+                        database,
+                        channel: channel.into(),
+                        payload: payload.into(),
+                        sender,
+                    })
+                    .await;
             }
         };
         Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, problem))
@@ -76,7 +95,10 @@ impl SessionControl {
 
     /// Adds a notification to the transaction, unless it has an equal one. 53200: the client's share of memory is used up.
     async fn queue(&self, notification: Notification) -> Result<()> {
-        let bytes = ENTRY_BYTES + notification.database.len() + notification.channel.len() + notification.payload.len();
+        let bytes = ENTRY_BYTES
+            + notification.database.len()
+            + notification.channel.len()
+            + notification.payload.len();
         let queued = QueuedNotification(Arc::new(notification));
         let charge = {
             let mut state = self.state.lock();
@@ -84,8 +106,11 @@ impl SessionControl {
                 return Ok(());
             }
             let charge = self.account.hold(bytes).map_err(|_| {
-                Error::user(SqlState::OUT_OF_MEMORY, "out of memory: too many notifications in one transaction")
-                    .with_hint("Send them in several transactions, or raise --memory-limit.")
+                Error::user(
+                    SqlState::OUT_OF_MEMORY,
+                    "out of memory: too many notifications in one transaction",
+                )
+                .with_hint("Send them in several transactions, or raise --memory-limit.")
             })?;
             if state.is_in_transaction {
                 state.queued.insert(queued.clone());
@@ -110,9 +135,9 @@ impl SessionControl {
                         self.start_relay();
                     }
                 }
-                PendingAction::Listen(channel, _) => {
-                    self.entry.inbox().set_channels(|all| all.retain(|own| channel.as_ref().is_some_and(|c| c != own)))
-                }
+                PendingAction::Listen(channel, _) => self.entry.inbox().set_channels(|all| {
+                    all.retain(|own| channel.as_ref().is_some_and(|c| c != own))
+                }),
                 PendingAction::Notify(QueuedNotification(notification), charge) => {
                     sent.push(notification);
                     charges.push(charge);
@@ -123,7 +148,8 @@ impl SessionControl {
             (true, _) => {}
             (false, true) => deliver(frontend, &sent),
             (false, false) => {
-                let change = CatalogChange::Notify(sent.into_iter().map(Arc::unwrap_or_clone).collect());
+                let change =
+                    CatalogChange::Notify(sent.into_iter().map(Arc::unwrap_or_clone).collect());
                 frontend.coordinator().change_catalog(CatalogChange::Batch(vec![change])).await?
             }
         }

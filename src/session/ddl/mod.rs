@@ -22,7 +22,9 @@ use arrow::array::ArrayRef;
 use eddyline_protocol::catalog::{CatalogChange, SecretDef};
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_serving::CancelToken;
-use eddyline_sql::statement::{AlterConnector, CreateRelation, DdlStatement, DdlStep, NEW_RELATION};
+use eddyline_sql::statement::{
+    AlterConnector, CreateRelation, DdlStatement, DdlStep, NEW_RELATION,
+};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
@@ -48,9 +50,19 @@ pub(crate) struct DdlRun<'a> {
 }
 
 /// CREATE of one relation.
-pub(crate) async fn create_one(session: &mut Session, create: &CreateRelation, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn create_one(
+    session: &mut Session,
+    create: &CreateRelation,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     let tag = format!("CREATE {}", create.relation.kind.name().to_uppercase());
-    run(session, &DdlStatement::new(tag, vec![DdlStep::Create(Box::new(create.clone()))]), &[], cancel).await
+    run(
+        session,
+        &DdlStatement::new(tag, vec![DdlStep::Create(Box::new(create.clone()))]),
+        &[],
+        cancel,
+    )
+    .await
 }
 
 /// Applies one catalog change. `is_lenient` stands for IF EXISTS or IF NOT EXISTS.
@@ -73,16 +85,30 @@ pub(crate) async fn set_secret(
     if_not_exists: bool,
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
-    let secret = SecretDef { sealed: session.frontend.vault().seal(value)?, owner: session.user().to_owned() };
+    let secret = SecretDef {
+        sealed: session.frontend.vault().seal(value)?,
+        owner: session.user().to_owned(),
+    };
     let tag = if replace { "ALTER SECRET" } else { "CREATE SECRET" };
-    change_one(session, CatalogChange::SetSecret(name.to_owned(), secret, replace), tag, if_not_exists, cancel).await
+    change_one(
+        session,
+        CatalogChange::SetSecret(name.to_owned(), secret, replace),
+        tag,
+        if_not_exists,
+        cancel,
+    )
+    .await
 }
 
 /// Whether meta can apply a statement as it is.
 fn is_one_request(catalog: &Catalog, steps: &[DdlStep]) -> bool {
     match steps {
-        [DdlStep::Change(CatalogChange::AlterTable { relation, graph: Some(_), .. })] => catalog.indexes(relation.id).next().is_none(),
-        [DdlStep::Change(CatalogChange::AlterTable { relation, .. })] => !staging::changes_watermark(catalog, relation),
+        [DdlStep::Change(CatalogChange::AlterTable { relation, graph: Some(_), .. })] => {
+            catalog.indexes(relation.id).next().is_none()
+        }
+        [DdlStep::Change(CatalogChange::AlterTable { relation, .. })] => {
+            !staging::changes_watermark(catalog, relation)
+        }
         [] | [DdlStep::Create(_) | DdlStep::Change(_) | DdlStep::Drop { .. }] => true,
         _ => false,
     }
@@ -96,7 +122,8 @@ pub(crate) async fn run(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     let is_temporary = |step: &DdlStep| {
-        matches!(step, DdlStep::Lock(_)) || matches!(step, DdlStep::Clear(dml, _) if session.check_table_writable(dml.relation, "").is_ok())
+        matches!(step, DdlStep::Lock(_))
+            || matches!(step, DdlStep::Clear(dml, _) if session.check_table_writable(dml.relation, "").is_ok())
     };
     if ddl.steps.is_empty() || !ddl.steps.iter().all(is_temporary) {
         session.check_writable(if ddl.tag == "SELECT" { "CREATE TABLE AS" } else { &ddl.tag })?;
@@ -109,17 +136,28 @@ pub(crate) async fn run(
     run.notices.extend(ddl.notices.iter().map(Notice::notice));
     let done = run.steps(&ddl.steps).await;
     let DdlRun { session, cdc_relations, loaded, mut notices, .. } = run;
-    let may_exist = ddl.steps.iter().any(|step| matches!(step, DdlStep::Create(create) if create.if_not_exists));
+    let may_exist = ddl
+        .steps
+        .iter()
+        .any(|step| matches!(step, DdlStep::Create(create) if create.if_not_exists));
     match commit::end_autocommit(session, is_own, done, cancel).await {
         Err(e)
-            if ddl.is_lenient && matches!(e.sqlstate().0, "42710" | "42704") || may_exist && e.sqlstate() == SqlState::DUPLICATE_TABLE =>
+            if ddl.is_lenient && matches!(e.sqlstate().0, "42710" | "42704")
+                || may_exist && e.sqlstate() == SqlState::DUPLICATE_TABLE =>
         {
-            notices.push(Notice { sqlstate: e.sqlstate().0, ..Notice::notice(format!("{}, skipping", e.message())) });
+            notices.push(Notice {
+                sqlstate: e.sqlstate().0,
+                ..Notice::notice(format!("{}, skipping", e.message()))
+            });
         }
         done => drop(done?),
     }
     notices.extend(cdc::wait_briefly(session, &cdc_relations, cancel).await);
-    let tag = if ddl.tag == "SELECT" { CommandTag::Affected("SELECT", loaded) } else { CommandTag::Plain(ddl.tag.clone()) };
+    let tag = if ddl.tag == "SELECT" {
+        CommandTag::Affected("SELECT", loaded)
+    } else {
+        CommandTag::Plain(ddl.tag.clone())
+    };
     Ok(StatementOutcome::done(tag).with_notices(notices))
 }
 
@@ -150,16 +188,30 @@ impl<'a> DdlRun<'a> {
             commit::fail_point("statement")?;
             match step {
                 DdlStep::Lock(_) => {}
-                DdlStep::Load(_) | DdlStep::Fill(_) | DdlStep::Clear(..) | DdlStep::Validate { .. } if is_dry_run => {}
+                DdlStep::Load(_)
+                | DdlStep::Fill(_)
+                | DdlStep::Clear(..)
+                | DdlStep::Validate { .. }
+                    if is_dry_run => {}
                 DdlStep::Create(create) => Box::pin(self.create(create)).await?,
                 DdlStep::CreateIndex(index) => Box::pin(self.create_index(index)).await?,
                 DdlStep::Change(change) => Box::pin(self.change(change.clone())).await?,
-                DdlStep::Drop { relations, cascade } => Box::pin(self.drop(relations, *cascade)).await?,
-                DdlStep::Load(load) => self.loaded = Box::pin(self.load(self.new_table, load)).await?,
-                DdlStep::Fill(dml) => Box::pin(self.change_all_rows(dml, WriteChecks::Constraints)).await?,
-                DdlStep::Clear(dml, graph) => Box::pin(self.truncate(dml, graph.as_deref())).await?,
+                DdlStep::Drop { relations, cascade } => {
+                    Box::pin(self.drop(relations, *cascade)).await?
+                }
+                DdlStep::Load(load) => {
+                    self.loaded = Box::pin(self.load(self.new_table, load)).await?
+                }
+                DdlStep::Fill(dml) => {
+                    Box::pin(self.change_all_rows(dml, WriteChecks::Constraints)).await?
+                }
+                DdlStep::Clear(dml, graph) => {
+                    Box::pin(self.truncate(dml, graph.as_deref())).await?
+                }
                 DdlStep::Validate { table, rule } => Box::pin(self.validate(*table, rule)).await?,
-                DdlStep::DropAtCommit => self.session.transaction.dropped_at_commit.push(self.new_table),
+                DdlStep::DropAtCommit => {
+                    self.session.transaction.dropped_at_commit.push(self.new_table)
+                }
                 DdlStep::Replace(replace) => Box::pin(self.replace(replace)).await?,
             }
         }
@@ -168,8 +220,15 @@ impl<'a> DdlRun<'a> {
 
     /// A relation of a step, as the transaction sees it now.
     fn relation(&self, id: ObjectId) -> Result<Arc<Relation>> {
-        let found = self.session.catalog().relations.get(&if id == NEW_RELATION { self.new_table } else { id }).cloned();
-        found.ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped concurrently"))
+        let found = self
+            .session
+            .catalog()
+            .relations
+            .get(&if id == NEW_RELATION { self.new_table } else { id })
+            .cloned();
+        found.ok_or_else(|| {
+            Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped concurrently")
+        })
     }
 
     async fn change(&mut self, mut change: CatalogChange) -> Result<()> {
@@ -178,36 +237,60 @@ impl<'a> DdlRun<'a> {
                 let found = self.relation(*relation)?;
                 let old = found.spec.clone().unwrap_or_default();
                 if let Some(name) = eddyline_connect::changed_immutable_option(&old, options) {
-                    let message = format!("option \"{name}\" of {} \"{}\" cannot be changed", found.kind.name(), found.name);
-                    return Err(
-                        Error::unsupported(message).with_hint("This option identifies the external data. Create a new relation instead.")
+                    let message = format!(
+                        "option \"{name}\" of {} \"{}\" cannot be changed",
+                        found.kind.name(),
+                        found.name
                     );
+                    return Err(Error::unsupported(message).with_hint(
+                        "This option identifies the external data. Create a new relation instead.",
+                    ));
                 }
                 let spec = Some(ConnectorSpec { options: options.clone(), ..old.clone() });
-                let altered = Relation { spec, definition: definition.clone(), ..Relation::clone(&found) };
-                self.notices.extend(create::check_connector(self.session, &altered, Some(&old.options), self.cancel).await?);
+                let altered =
+                    Relation { spec, definition: definition.clone(), ..Relation::clone(&found) };
+                self.notices.extend(
+                    create::check_connector(
+                        self.session,
+                        &altered,
+                        Some(&old.options),
+                        self.cancel,
+                    )
+                    .await?,
+                );
                 let frontend = &self.session.frontend;
                 if let Some(changes) = self.alter_connector {
                     if !self.session.transaction.is_open() {
-                        return self.cancel.race(connector_options::commit(&**frontend.coordinator(), &found, changes)).await;
+                        return self
+                            .cancel
+                            .race(connector_options::commit(
+                                &**frontend.coordinator(),
+                                &found,
+                                changes,
+                            ))
+                            .await;
                     }
                     change = changes.applied_to(&found);
                 }
-                if let Some(expected) =
-                    connector_options::expect(&frontend.catalog(), &found).filter(|_| self.session.transaction.is_open())
+                if let Some(expected) = connector_options::expect(&frontend.catalog(), &found)
+                    .filter(|_| self.session.transaction.is_open())
                 {
                     self.session.view.push(expected)?;
                 }
             }
             CatalogChange::Comment { relation, .. } => *relation = self.relation(*relation)?.id,
-            CatalogChange::SetParallelism { shards: shards @ 0, .. } => *shards = self.session.frontend.coordinator().parallelism(),
+            CatalogChange::SetParallelism { shards: shards @ 0, .. } => {
+                *shards = self.session.frontend.coordinator().parallelism()
+            }
             CatalogChange::AlterTable { relation, from, .. } => {
                 if relation.columns.iter().zip(from).any(|(new, old)| new.hidden && !old.hidden) {
                     replace::background::check_unread(self.session, &[relation.id])?;
                 }
                 constraints::check_deferred(self.session, Some(relation.id), self.cancel).await?;
             }
-            CatalogChange::CreateDatabase { .. } => return database::change(self.session, change, "CREATE DATABASE", self.cancel).await,
+            CatalogChange::CreateDatabase { .. } => {
+                return database::change(self.session, change, "CREATE DATABASE", self.cancel).await;
+            }
             _ => {}
         }
         if self.session.transaction.is_open() {
@@ -215,7 +298,14 @@ impl<'a> DdlRun<'a> {
         }
         let frontend = &self.session.frontend;
         staging::stamp_added_columns(&frontend.catalog(), std::slice::from_mut(&mut change));
-        let changed = self.cancel.race(frontend.coordinator().change_catalog(change.clone().stored_for(self.session.database()))).await;
+        let changed = self
+            .cancel
+            .race(
+                frontend
+                    .coordinator()
+                    .change_catalog(change.clone().stored_for(self.session.database())),
+            )
+            .await;
         if let CatalogChange::SetSequence { relation, .. } = change {
             frontend.sequence_cache().forget(relation);
         }
@@ -229,9 +319,9 @@ impl<'a> DdlRun<'a> {
         if self.session.transaction.is_open() {
             // Two parts of a statement may name the same one.
             let catalog = self.session.catalog();
-            self.session
-                .view
-                .push(CatalogChange::Drop(relations.iter().copied().filter(|id| catalog.relations.contains_key(id)).collect()))?;
+            self.session.view.push(CatalogChange::Drop(
+                relations.iter().copied().filter(|id| catalog.relations.contains_key(id)).collect(),
+            ))?;
             for table in relations {
                 self.session.transaction.forget(*table);
                 self.session.transaction.deferred.forget(*table);
@@ -239,7 +329,9 @@ impl<'a> DdlRun<'a> {
             return Ok(());
         }
         let (frontend, before) = (&self.session.frontend, self.session.frontend.catalog());
-        self.cancel.race(frontend.coordinator().drop_relations(relations.to_vec(), cascade)).await?;
+        self.cancel
+            .race(frontend.coordinator().drop_relations(relations.to_vec(), cascade))
+            .await?;
         self.notices.extend(staging::clean_up(frontend, &before, None, false).await);
         Ok(())
     }

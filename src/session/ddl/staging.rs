@@ -33,9 +33,18 @@ pub(super) const RETRIES: usize = 100;
 /// Makes the commit fail if somebody else alters a relation before it, or, with `readers`, creates something that reads it.
 fn expect(session: &Session, id: ObjectId, readers: bool) -> Result<()> {
     let catalog = session.catalog();
-    let Some(relation) = catalog.relations.get(&id).filter(|_| !session.transaction.created.contains(&id)) else { return Ok(()) };
+    let Some(relation) =
+        catalog.relations.get(&id).filter(|_| !session.transaction.created.contains(&id))
+    else {
+        return Ok(());
+    };
     let readers = readers.then(|| catalog.dependents(id).map(|reader| reader.id).collect());
-    let relation = Box::new(Relation { definition: String::new(), query: None, spec: None, ..Relation::clone(relation) });
+    let relation = Box::new(Relation {
+        definition: String::new(),
+        query: None,
+        spec: None,
+        ..Relation::clone(relation)
+    });
     session.view.push(CatalogChange::Expect { relation, readers })
 }
 
@@ -45,11 +54,16 @@ pub(super) fn record(session: &Session, mut change: CatalogChange) -> Result<()>
         CatalogChange::AlterTable { relation, .. } => {
             expect(session, relation.id, true)?;
             // Views that the transaction creates from here on know the columns as they are now.
-            let next = session.frontend.catalog().relations.keys().next_back().map_or(1, |id| id.0 + 1);
+            let next =
+                session.frontend.catalog().relations.keys().next_back().map_or(1, |id| id.0 + 1);
             let history = relation.columns.iter_mut().flat_map(|column| &mut column.history);
-            history.filter(|(until, _)| *until == NEW_RELATION).for_each(|(until, _)| *until = ObjectId(next));
+            history
+                .filter(|(until, _)| *until == NEW_RELATION)
+                .for_each(|(until, _)| *until = ObjectId(next));
         }
-        CatalogChange::Relocate { rewritten, .. } => rewritten.iter().try_for_each(|relation| expect(session, relation.id, true))?,
+        CatalogChange::Relocate { rewritten, .. } => {
+            rewritten.iter().try_for_each(|relation| expect(session, relation.id, true))?
+        }
         CatalogChange::Rename { relation, .. } => expect(session, *relation, true)?,
         _ => {}
     }
@@ -57,7 +71,11 @@ pub(super) fn record(session: &Session, mut change: CatalogChange) -> Result<()>
 }
 
 /// Prepares the inputs of a new relation and assigns it to the transaction.
-pub(super) async fn begin(session: &mut Session, new: &NewRelation, cancel: &CancelToken) -> Result<StagingOwner> {
+pub(super) async fn begin(
+    session: &mut Session,
+    new: &NewRelation,
+    cancel: &CancelToken,
+) -> Result<StagingOwner> {
     for id in &new.relation.depends_on {
         expect(session, *id, false)?;
         if new.graph.is_some() && !session.view.is_dry_run() {
@@ -68,35 +86,62 @@ pub(super) async fn begin(session: &mut Session, new: &NewRelation, cancel: &Can
         fail_point("staging")?;
     }
     let (own, committed) = (session.catalog(), session.frontend.catalog());
-    let options = new.relation.spec.iter().flat_map(|spec| spec.options.values().chain(spec.encode_options.values()));
+    let options = new
+        .relation
+        .spec
+        .iter()
+        .flat_map(|spec| spec.options.values().chain(spec.encode_options.values()));
     let uncommitted = options.filter_map(|value| own.secrets.get_key_value(secret_name(value)?));
-    let secrets = uncommitted.filter(|(name, secret)| committed.secrets.get(*name) != Some(secret)).map(|(n, s)| (n.clone(), s.clone()));
+    let secrets = uncommitted
+        .filter(|(name, secret)| committed.secrets.get(*name) != Some(secret))
+        .map(|(n, s)| (n.clone(), s.clone()));
     let transaction = *session.transaction.staging.get_or_insert_with(random::next_u64);
-    Ok(StagingOwner { node: session.frontend.node(), transaction, secrets: secrets.collect(), replaces: None })
+    Ok(StagingOwner {
+        node: session.frontend.node(),
+        transaction,
+        secrets: secrets.collect(),
+        replaces: None,
+    })
 }
 
 /// Whether `columns` are compatible with the stored ones.
 fn fits(columns: &[ColumnDef], stored: &[ColumnDef]) -> bool {
-    columns.len() <= stored.len() && columns.iter().zip(stored).all(|(column, stored)| stored.nullable || !column.nullable)
+    columns.len() <= stored.len()
+        && columns.iter().zip(stored).all(|(column, stored)| stored.nullable || !column.nullable)
 }
 
 /// Reserves storage for the columns that the transaction adds to a table.
-pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: &CancelToken) -> Result<()> {
+pub(super) async fn reserve_columns(
+    session: &Session,
+    table: ObjectId,
+    cancel: &CancelToken,
+) -> Result<()> {
     let (draft, committed) = (session.view.stored(), session.frontend.catalog());
-    let has_room =
-        draft.relations.get(&table).zip(committed.relations.get(&table)).is_none_or(|(new, old)| fits(&new.columns, &old.columns));
+    let has_room = draft
+        .relations
+        .get(&table)
+        .zip(committed.relations.get(&table))
+        .is_none_or(|(new, old)| fits(&new.columns, &old.columns));
     if has_room { Ok(()) } else { prepare_job(session, table, cancel).await }
 }
 
 /// Restarts a table's job with the storage and the plan that the transaction needs before its commit.
-pub(super) async fn prepare_job(session: &Session, table: ObjectId, cancel: &CancelToken) -> Result<()> {
+pub(super) async fn prepare_job(
+    session: &Session,
+    table: ObjectId,
+    cancel: &CancelToken,
+) -> Result<()> {
     let (draft, committed) = (session.view.stored(), session.frontend.catalog());
-    let Some((new, old)) = draft.relations.get(&table).zip(committed.relations.get(&table)) else { return Ok(()) };
+    let Some((new, old)) = draft.relations.get(&table).zip(committed.relations.get(&table)) else {
+        return Ok(());
+    };
     let plan = |change: CatalogChange| match change {
         CatalogChange::AlterTable { relation, graph, .. } if relation.id == table => graph,
         _ => None,
     };
-    let Some(mut graph) = session.view.changes().into_iter().rev().find_map(plan) else { return Ok(()) };
+    let Some(mut graph) = session.view.changes().into_iter().rev().find_map(plan) else {
+        return Ok(());
+    };
     session.view.check()?;
     fail_point("reserving")?;
     let stored = |(position, column): (usize, &ColumnDef)| match old.columns.get(position) {
@@ -104,15 +149,22 @@ pub(super) async fn prepare_job(session: &Session, table: ObjectId, cancel: &Can
         Some(known) => known.clone(),
         None => column.reserved(position),
     };
-    let relation = Box::new(Relation { columns: new.columns.iter().enumerate().map(stored).collect(), ..Relation::clone(old) });
+    let relation = Box::new(Relation {
+        columns: new.columns.iter().enumerate().map(stored).collect(),
+        ..Relation::clone(old)
+    });
     if connector_columns::has_interim_plan(&committed, table) {
         // Nobody else sees a staged table, so it runs the transaction's own plan.
         if !committed.staged.contains_key(&table) {
             *graph = connector_columns::interim_plan(&committed, &relation, new)?;
         }
-        session.frontend.restore_connector_columns(table, Some(session.transaction.lifetime.get_or_init(Default::default).subscribe()));
+        session.frontend.restore_connector_columns(
+            table,
+            Some(session.transaction.lifetime.get_or_init(Default::default).subscribe()),
+        );
     }
-    let change = CatalogChange::AlterTable { relation, graph: Some(graph), from: old.columns.clone() };
+    let change =
+        CatalogChange::AlterTable { relation, graph: Some(graph), from: old.columns.clone() };
     cancel.race(session.frontend.coordinator().change_catalog(change)).await?;
     session.view.check()
 }
@@ -128,13 +180,25 @@ pub(crate) async fn prepare_commit(session: &mut Session, cancel: &CancelToken) 
         CatalogChange::AlterTable { relation, graph: Some(_), .. } => Some(relation.id),
         _ => None,
     };
-    let (catalog, tables) = (session.catalog(), session.view.changes().into_iter().filter_map(altered).collect::<BTreeSet<_>>());
+    let (catalog, tables) = (
+        session.catalog(),
+        session.view.changes().into_iter().filter_map(altered).collect::<BTreeSet<_>>(),
+    );
     let mut run = DdlRun::new(session, &[], cancel);
     for table in tables.iter().filter_map(|id| catalog.relations.get(id)) {
-        let width = table.columns.iter().rposition(|column| !column.hidden).map_or(0, |last| last + 1);
+        let width =
+            table.columns.iter().rposition(|column| !column.hidden).map_or(0, |last| last + 1);
         let is_outdated = |index: &&Arc<Relation>| {
-            let Some(stored) = index.table.and_then(|id| catalog.table(id)).map(|desc| desc.schema.fields()) else { return false };
-            stored.len() < width || stored.iter().zip(&table.columns).any(|(field, column)| column.nullable && !field.is_nullable())
+            let Some(stored) =
+                index.table.and_then(|id| catalog.table(id)).map(|desc| desc.schema.fields())
+            else {
+                return false;
+            };
+            stored.len() < width
+                || stored
+                    .iter()
+                    .zip(&table.columns)
+                    .any(|(field, column)| column.nullable && !field.is_nullable())
         };
         for index in catalog.indexes(table.id).filter(is_outdated) {
             let new = run.build(&eddyline_sql::plan_index(index, table)?, None).await?;
@@ -164,8 +228,13 @@ pub(crate) fn stamp_added_columns(committed: &Catalog, changes: &mut [CatalogCha
             _ => continue,
         };
         let Some(stored) = committed.relations.get(&relation.id) else { continue };
-        for (position, column) in relation.columns.iter_mut().enumerate().chain(from.iter_mut().enumerate()) {
-            if column.initial_default.is_some() && !column.hidden && stored.columns.get(position).is_none_or(ColumnDef::is_reserved) {
+        for (position, column) in
+            relation.columns.iter_mut().enumerate().chain(from.iter_mut().enumerate())
+        {
+            if column.initial_default.is_some()
+                && !column.hidden
+                && stored.columns.get(position).is_none_or(ColumnDef::is_reserved)
+            {
                 column.added_ms = now;
             }
         }
@@ -174,20 +243,31 @@ pub(crate) fn stamp_added_columns(committed: &Catalog, changes: &mut [CatalogCha
 
 /// Whether a relation is a source that gets other watermark options.
 pub(super) fn changes_watermark(catalog: &Catalog, new: &Relation) -> bool {
-    new.kind == RelationKind::Source && catalog.relations.get(&new.id).is_some_and(|old| old.time != new.time)
+    new.kind == RelationKind::Source
+        && catalog.relations.get(&new.id).is_some_and(|old| old.time != new.time)
 }
 
 /// The jobs that a commit gives another plan or parallelism.
-pub(crate) fn restarted_jobs(committed: &Catalog, draft: &Catalog, changes: &[CatalogChange]) -> BTreeSet<JobId> {
+pub(crate) fn restarted_jobs(
+    committed: &Catalog,
+    draft: &Catalog,
+    changes: &[CatalogChange],
+) -> BTreeSet<JobId> {
     let job = |change: &CatalogChange| match change {
-        CatalogChange::AlterTable { relation, graph: Some(_), .. } => Some(JobId::from(relation.id)),
+        CatalogChange::AlterTable { relation, graph: Some(_), .. } => {
+            Some(JobId::from(relation.id))
+        }
         CatalogChange::SetParallelism { relation, .. } => Some(JobId::from(*relation)),
         _ => None,
     };
     // The watermark options of a source are in the plans of its readers.
     let readers = |change: &CatalogChange| match change {
         CatalogChange::AlterTable { relation, .. } if changes_watermark(committed, relation) => {
-            draft.dependents(relation.id).map(|reader| JobId::from(reader.id)).filter(|job| committed.jobs.contains_key(job)).collect()
+            draft
+                .dependents(relation.id)
+                .map(|reader| JobId::from(reader.id))
+                .filter(|job| committed.jobs.contains_key(job))
+                .collect()
         }
         _ => Vec::new(),
     };
@@ -201,7 +281,12 @@ pub(crate) fn restarted_jobs(committed: &Catalog, draft: &Catalog, changes: &[Ca
 
 /// The running jobs that must commit together with the swaps among some changes.
 pub(crate) fn swapped_jobs(committed: &Catalog, changes: &[CatalogChange]) -> BTreeSet<JobId> {
-    let has_feed = |id: &ObjectId| committed.relations.get(id).is_some_and(|relation| relation.table.is_some() && relation.index.is_none());
+    let has_feed = |id: &ObjectId| {
+        committed
+            .relations
+            .get(id)
+            .is_some_and(|relation| relation.table.is_some() && relation.index.is_none())
+    };
     let relations = |change: &CatalogChange| match change {
         CatalogChange::Rewire { relation, graphs: Some(_) } => vec![relation.id],
         CatalogChange::Supersede { pairs } if committed.codec >= ONLINE_CHANGES => {
@@ -209,28 +294,42 @@ pub(crate) fn swapped_jobs(committed: &Catalog, changes: &[CatalogChange]) -> BT
         }
         _ => Vec::new(),
     };
-    let is_running = |job: &JobId| committed.jobs.get(job).is_some_and(|job| job.status == JobStatus::Running);
+    let is_running =
+        |job: &JobId| committed.jobs.get(job).is_some_and(|job| job.status == JobStatus::Running);
     changes.iter().flat_map(relations).map(JobId::from).filter(is_running).collect()
 }
 
 /// After DDL: discards what a transaction has left staged, and releases what the dropped relations held outside the catalog. Returns warnings.
-pub(crate) async fn clean_up(frontend: &Frontend, before: &Catalog, transaction: Option<u64>, has_replaced: bool) -> Vec<Notice> {
+pub(crate) async fn clean_up(
+    frontend: &Frontend,
+    before: &Catalog,
+    transaction: Option<u64>,
+    has_replaced: bool,
+) -> Vec<Notice> {
     if transaction.is_some() {
-        let task = frontend.discard_staged(transaction, if has_replaced { GRACE } else { Duration::ZERO });
+        let task =
+            frontend.discard_staged(transaction, if has_replaced { GRACE } else { Duration::ZERO });
         if !has_replaced {
             clock::timeout(DISCARD_WAIT, task).await;
         }
     }
     idempotency::forget_dropped(frontend);
-    [cdc::release(frontend, before).await, super::subscriptions::release(frontend, before).await].concat()
+    [cdc::release(frontend, before).await, super::subscriptions::release(frontend, before).await]
+        .concat()
 }
 
 impl Frontend {
     /// Drops the staged relations of one transaction, or of all on this node, in the background.
-    pub(crate) fn discard_staged(&self, transaction: Option<u64>, pause: Duration) -> spawn::JoinHandle<()> {
+    pub(crate) fn discard_staged(
+        &self,
+        transaction: Option<u64>,
+        pause: Duration,
+    ) -> spawn::JoinHandle<()> {
         let (frontend, node) = (self.clone(), self.node());
         let catalog = self.catalog();
-        let resumes = |id: ObjectId, of: &StagingOwner| transaction.is_none() && of.replaces.is_some() && catalog.is_background(id);
+        let resumes = |id: ObjectId, of: &StagingOwner| {
+            transaction.is_none() && of.replaces.is_some() && catalog.is_background(id)
+        };
         let staged = catalog
             .staged
             .iter()
@@ -238,12 +337,17 @@ impl Frontend {
             .map(|(_, of)| of.transaction)
             .collect::<BTreeSet<_>>();
         let meant = staged.into_iter().filter(|own| transaction.is_none_or(|meant| *own == meant));
-        let changes: Vec<CatalogChange> = meant.map(|own| CatalogChange::Discard { node, transaction: Some(own) }).collect();
+        let changes: Vec<CatalogChange> =
+            meant.map(|own| CatalogChange::Discard { node, transaction: Some(own) }).collect();
         spawn::task("discard of staged relations", async move {
             for attempt in (0..RETRIES).filter(|_| !changes.is_empty()) {
                 clock::sleep(if attempt == 0 { pause } else { RETRY }).await;
                 let before = frontend.catalog();
-                match frontend.coordinator().change_catalog(CatalogChange::Batch(changes.clone())).await {
+                match frontend
+                    .coordinator()
+                    .change_catalog(CatalogChange::Batch(changes.clone()))
+                    .await
+                {
                     Ok(()) => return drop(cdc::release(&frontend, &before).await),
                     Err(error) => tracing::warn!(%error, "staged relations are not discarded yet"),
                 }

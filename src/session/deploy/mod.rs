@@ -17,11 +17,21 @@ use eddyline_types::{Error, Result, SqlState};
 use reconcile::Reconciliation;
 
 pub(crate) fn dump(session: &Session) -> Result<CommandOutput> {
-    let dump = || DefinitionReader { catalog: &session.catalog(), database: session.database() }.dump(session.user());
-    Ok(CommandOutput { columns: vec![eddyline_env::spawn::heavy(true, dump)?], notices: Vec::new() })
+    let dump = || {
+        DefinitionReader { catalog: &session.catalog(), database: session.database() }
+            .dump(session.user())
+    };
+    Ok(CommandOutput {
+        columns: vec![eddyline_env::spawn::heavy(true, dump)?],
+        notices: Vec::new(),
+    })
 }
 
-pub(crate) async fn apply(session: &mut Session, request: &ApplyRequest, cancel: &CancelToken) -> Result<CommandOutput> {
+pub(crate) async fn apply(
+    session: &mut Session,
+    request: &ApplyRequest,
+    cancel: &CancelToken,
+) -> Result<CommandOutput> {
     session.check_writable("APPLY")?;
     if !session.begin_autocommit() {
         return Err(Error::user(SqlState("25001"), "APPLY cannot run inside a transaction block"));
@@ -38,8 +48,13 @@ pub(crate) async fn apply(session: &mut Session, request: &ApplyRequest, cancel:
     let done = done.await;
     session.variables.restore(settings);
     let ((output, statements), _) = commit::end_autocommit(session, true, done, cancel).await?;
-    for wait in statements.iter().filter(|scoped| scoped.statement.role == StatementRole::Wait && !request.dry_run) {
-        run_text(session, &wait.statement.text, cancel).await.map_err(|error| wait.located(error).context("the files are applied"))?;
+    for wait in statements
+        .iter()
+        .filter(|scoped| scoped.statement.role == StatementRole::Wait && !request.dry_run)
+    {
+        run_text(session, &wait.statement.text, cancel)
+            .await
+            .map_err(|error| wait.located(error).context("the files are applied"))?;
     }
     Ok(output)
 }
@@ -53,17 +68,22 @@ async fn passes(
     let allows_loss = session.variables.is_on("allow_state_loss");
     let desired = DesiredObjects::of(session, statements, cancel).await?;
     let dry_run = session.view.dry_run()?;
-    let mut plan = Reconciliation::new(session, request.prune, cancel).run(statements, &desired).await?;
+    let mut plan =
+        Reconciliation::new(session, request.prune, cancel).run(statements, &desired).await?;
     drop(dry_run);
     session.transaction.staging = None;
     if let Some(error) = plan.check_losses().err().filter(|_| !allows_loss) {
         if !request.dry_run {
             return Err(error);
         }
-        plan.notices.push(crate::Notice::warning("01000", format!("{}, so it needs --allow-state-loss", error.message())));
+        plan.notices.push(crate::Notice::warning(
+            "01000",
+            format!("{}, so it needs --allow-state-loss", error.message()),
+        ));
     }
     if !request.dry_run && plan.has_changes() {
-        plan = Reconciliation::new(session, request.prune, cancel).run(statements, &desired).await?;
+        plan =
+            Reconciliation::new(session, request.prune, cancel).run(statements, &desired).await?;
         // The rows may have forced further rebuilds.
         if !allows_loss {
             plan.check_losses()?;

@@ -7,10 +7,23 @@ use eddyline_types::sql_types::{NUMERIC, UUID};
 use std::sync::Arc;
 
 /// After these a literal is an operand, and not a position, a type modifier or part of a typed constant.
-const BEFORE_OPERAND: [&str; 18] =
-    ["=", "<", ">", "<=", ">=", "<>", "!=", "+", "-", "*", "%", "||", "between", "and", "limit", "offset", "like", "ilike"];
+const BEFORE_OPERAND: [&str; 18] = [
+    "=", "<", ">", "<=", ">=", "<>", "!=", "+", "-", "*", "%", "||", "between", "and", "limit",
+    "offset", "like", "ilike",
+];
 /// Casts that treat a parameter as they treat a literal.
-const PLAIN_CASTS: [&str; 10] = ["uuid", "date", "timestamp", "timestamptz", "text", "int", "integer", "int4", "bigint", "int8"];
+const PLAIN_CASTS: [&str; 10] = [
+    "uuid",
+    "date",
+    "timestamp",
+    "timestamptz",
+    "text",
+    "int",
+    "integer",
+    "int4",
+    "bigint",
+    "int8",
+];
 
 /// Each kind marks its place in a statement's shape with another control character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,15 +56,21 @@ impl SqlLiteral<'_> {
     /// Its value as a parameter; `None`: only the binder can tell.
     pub fn value(&self, of: &DataType) -> Option<ArrayRef> {
         let text = match (self.kind, of) {
-            (LiteralKind::Integer, DataType::Int32) => return Some(Arc::new(Int32Array::from_value(self.text.parse().ok()?, 1))),
-            (LiteralKind::BigInteger, DataType::Int64) => return Some(Arc::new(Int64Array::from_value(self.text.parse().ok()?, 1))),
+            (LiteralKind::Integer, DataType::Int32) => {
+                return Some(Arc::new(Int32Array::from_value(self.text.parse().ok()?, 1)));
+            }
+            (LiteralKind::BigInteger, DataType::Int64) => {
+                return Some(Arc::new(Int64Array::from_value(self.text.parse().ok()?, 1)));
+            }
             (LiteralKind::Decimal, &NUMERIC) => self.text.to_owned(),
             (LiteralKind::Text, _) => self.text[1..self.text.len() - 1].replace("''", "'"),
             _ => return None,
         };
         let is_plain = match of {
             // A date that starts with its year means the same in every DateStyle.
-            DataType::Date32 | DataType::Timestamp(..) => text.bytes().take_while(u8::is_ascii_digit).count() == 4,
+            DataType::Date32 | DataType::Timestamp(..) => {
+                text.bytes().take_while(u8::is_ascii_digit).count() == 4
+            }
             &(DataType::Utf8 | DataType::Boolean | NUMERIC | UUID) => true,
             other => other.is_signed_integer(),
         };
@@ -79,13 +98,17 @@ pub(super) fn token(text: &str) -> Option<&str> {
             }
             end
         }
-        [b'/', b'*', ..] => text[2..].find("*/").filter(|end| !text[2..end + 3].contains("/*"))? + 4,
+        [b'/', b'*', ..] => {
+            text[2..].find("*/").filter(|end| !text[2..end + 3].contains("/*"))? + 4
+        }
         [b'-', b'-', ..] => text.find(['\n', '\r']).unwrap_or(text.len()),
         [b'$', ..] | [] => return None,
         [first, ..] if is_word_byte(*first) => run(is_word_byte),
         _ => {
             let length = run(|byte| b"<>=!|&~@#%^?+-*/".contains(&byte)).max(1);
-            Some(length).filter(|length| !text[..*length].contains("--") && !text[..*length].contains("/*"))?
+            Some(length).filter(|length| {
+                !text[..*length].contains("--") && !text[..*length].contains("/*")
+            })?
         }
     };
     Some(&text[..length])
@@ -97,8 +120,15 @@ fn kind_of(token: &str) -> Option<LiteralKind> {
         // With a minus sign these have a narrower type.
         _ if matches!(token, "2147483648" | "9223372036854775808") => None,
         b'0'..=b'9' => match token.parse::<i64>() {
-            Ok(whole) => Some(if i32::try_from(whole).is_ok() { LiteralKind::Integer } else { LiteralKind::BigInteger }),
-            Err(_) => token.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.').then_some(LiteralKind::Decimal),
+            Ok(whole) => Some(if i32::try_from(whole).is_ok() {
+                LiteralKind::Integer
+            } else {
+                LiteralKind::BigInteger
+            }),
+            Err(_) => token
+                .bytes()
+                .all(|byte| byte.is_ascii_digit() || byte == b'.')
+                .then_some(LiteralKind::Decimal),
         },
         _ => None,
     }
@@ -116,7 +146,8 @@ pub(super) fn split(sql: &str) -> Option<(String, Vec<SqlLiteral<'_>>)> {
         let is_operand = || {
             let cast = sql[start + text.len()..].trim_start().strip_prefix("::");
             (is_in_list || is_among(before, &BEFORE_OPERAND))
-                && cast.is_none_or(|rest| token(rest).is_some_and(|name| is_among(name, &PLAIN_CASTS)))
+                && cast
+                    .is_none_or(|rest| token(rest).is_some_and(|name| is_among(name, &PLAIN_CASTS)))
         };
         let kind = kind_of(text);
         match kind.filter(|_| is_operand()) {
@@ -150,7 +181,14 @@ mod tests {
             "SELECT a::char(3), j->1, \"= 2\" FROM t1 /* = 3 */ WHERE é = 'it''s' AND b IN (4, '5'::uuid, 6.5) AND c = 'x'::mood -- = 7
             AND d > date '2020-01-01' AND e IN (SELECT 8, 9 ORDER BY 1, 2) ORDER BY 1 LIMIT 10";
         assert_eq!(found(sql).unwrap(), ["'it''s'", "4", "'5'", "6.5", "10"]);
-        for unclear in ["a = $$ = 1$$", r"a = E'\' = 1'", "a = 'open", "/* /* */ = 1 */", "a =-- ' \n 1", "a = \u{1}"] {
+        for unclear in [
+            "a = $$ = 1$$",
+            r"a = E'\' = 1'",
+            "a = 'open",
+            "/* /* */ = 1 */",
+            "a =-- ' \n 1",
+            "a = \u{1}",
+        ] {
             assert_eq!(found(unclear), None, "{unclear}");
         }
     }

@@ -51,13 +51,19 @@ fn current_minute() -> u64 {
 
 /// Whether a text may be a query, an UPDATE or a DELETE.
 fn is_candidate(sql: &str) -> bool {
-    let starts_with = |word: &&str| sql.trim_start().get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
-    sql.len() <= MAX_TEXT && ["select", "with", "update", "delete", "(", "/*", "--"].iter().any(starts_with)
+    let starts_with = |word: &&str| {
+        sql.trim_start().get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
+    };
+    sql.len() <= MAX_TEXT
+        && ["select", "with", "update", "delete", "(", "/*", "--"].iter().any(starts_with)
 }
 
 /// Whether a text may have the constant `'now'`, which the binder evaluates.
 fn mentions_now(sql: &str) -> bool {
-    sql.to_ascii_lowercase().replace("now()", "").split(|c: char| !c.is_ascii_alphabetic()).any(|word| word == "now")
+    sql.to_ascii_lowercase()
+        .replace("now()", "")
+        .split(|c: char| !c.is_ascii_alphabetic())
+        .any(|word| word == "now")
 }
 
 impl Session {
@@ -68,7 +74,11 @@ impl Session {
     }
 
     /// The result of parsing and preparing a text, if the cache has it.
-    pub fn cached_statement(&mut self, sql: &str, hints: &[Option<DataType>]) -> Option<Arc<PreparedStatement>> {
+    pub fn cached_statement(
+        &mut self,
+        sql: &str,
+        hints: &[Option<DataType>],
+    ) -> Option<Arc<PreparedStatement>> {
         // No shape starts with a NUL.
         let key = is_candidate(sql).then(|| (["\0", sql].concat(), hints.to_vec()))?;
         Some(self.cached(sql, key, &[])?.0)
@@ -81,11 +91,21 @@ impl Session {
         literals: &[SqlLiteral<'_>],
     ) -> Option<(Arc<PreparedStatement>, Vec<ArrayRef>)> {
         self.transaction.check_alive().ok()?;
-        let (catalog_version, settings, minute) = (self.view.version(), self.variables.all(), current_minute());
+        let (catalog_version, settings, minute) =
+            (self.view.version(), self.variables.all(), current_minute());
         let cache = &mut self.plans;
         let is_full = cache.shapes.len() > MAX_SHAPES || cache.bytes > MAX_BYTES;
-        if is_full || (cache.catalog_version, cache.minute) != (catalog_version, minute) || cache.settings != *settings {
-            *cache = PlanCache { shapes: HashMap::new(), bytes: 0, catalog_version, settings: settings.clone(), minute };
+        if is_full
+            || (cache.catalog_version, cache.minute) != (catalog_version, minute)
+            || cache.settings != *settings
+        {
+            *cache = PlanCache {
+                shapes: HashMap::new(),
+                bytes: 0,
+                catalog_version,
+                settings: settings.clone(),
+                minute,
+            };
         }
         let Some(shape) = cache.shapes.get_mut(&key) else {
             let constants = literals.iter().map(|literal| Some(literal.text.to_owned())).collect();
@@ -98,8 +118,12 @@ impl Session {
                 shape.plan = ShapePlan::Unplanned;
             }
         }
-        let varying: Vec<_> =
-            literals.iter().zip(&shape.constants).filter(|(_, constant)| constant.is_none()).map(|(literal, _)| literal).collect();
+        let varying: Vec<_> = literals
+            .iter()
+            .zip(&shape.constants)
+            .filter(|(_, constant)| constant.is_none())
+            .map(|(literal, _)| literal)
+            .collect();
         let plan = match &shape.plan {
             ShapePlan::Shared(plan) => plan.clone(),
             ShapePlan::Unshared => return None,
@@ -111,15 +135,24 @@ impl Session {
                 plan
             }
         };
-        let values =
-            varying.iter().zip(&plan.parameters).map(|(literal, of)| literal.value(&self.client_type(of))).collect::<Option<_>>()?;
+        let values = varying
+            .iter()
+            .zip(&plan.parameters)
+            .map(|(literal, of)| literal.value(&self.client_type(of)))
+            .collect::<Option<_>>()?;
         Some((plan, values))
     }
 
     /// Errors are left to the ordinary path, which reports them for the client's own text.
-    fn shared_plan(&self, sql: &str, hints: &[Option<DataType>], varying: &[&SqlLiteral<'_>]) -> Option<PreparedStatement> {
+    fn shared_plan(
+        &self,
+        sql: &str,
+        hints: &[Option<DataType>],
+        varying: &[&SqlLiteral<'_>],
+    ) -> Option<PreparedStatement> {
         let prepare = |text: &str, hints: &[Option<DataType>]| {
-            let [statement]: [SessionStatement; 1] = self.parse_quietly(text).ok()?.try_into().ok()?;
+            let [statement]: [SessionStatement; 1] =
+                self.parse_quietly(text).ok()?.try_into().ok()?;
             self.bind(&statement, hints).ok()
         };
         if mentions_now(sql) || !self.frontend.budget().has_room_for_caches() {
@@ -131,8 +164,12 @@ impl Session {
         }
         let mut text = sql.to_owned();
         for (at, literal) in varying.iter().enumerate().rev() {
-            text.replace_range(literal.start..literal.start + literal.text.len(), &format!(" ${} ", at + 1));
+            text.replace_range(
+                literal.start..literal.start + literal.text.len(),
+                &format!(" ${} ", at + 1),
+            );
         }
-        prepare(&text, &varying.iter().map(|literal| literal.hint()).collect::<Vec<_>>())?.in_place_of(&own)
+        prepare(&text, &varying.iter().map(|literal| literal.hint()).collect::<Vec<_>>())?
+            .in_place_of(&own)
     }
 }

@@ -43,10 +43,15 @@ struct OrdinalTracker {
 impl OrdinalTracker {
     fn advance(&mut self, word: &str) {
         let is_by = word.eq_ignore_ascii_case("by");
-        if word == ")" || ["select", "values", "set", "returning"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword)) {
+        if word == ")"
+            || ["select", "values", "set", "returning"]
+                .iter()
+                .any(|keyword| word.eq_ignore_ascii_case(keyword))
+        {
             self.lists.retain(|depth| *depth < self.depth);
         }
-        self.depth = (self.depth + usize::from(word == "(" || word == "[")).saturating_sub(usize::from(word == ")" || word == "]"));
+        self.depth = (self.depth + usize::from(word == "(" || word == "["))
+            .saturating_sub(usize::from(word == ")" || word == "]"));
         self.lists.extend(is_by.then_some(self.depth));
         self.starts_item = is_by || word == "," && self.lists.last() == Some(&self.depth);
     }
@@ -55,10 +60,13 @@ impl OrdinalTracker {
 /// `has_options`: it may hold a credential that is no string.
 pub(crate) fn of(sql: &str, has_options: bool) -> StatementShape {
     let sql = if has_options { eddyline_sql::without_secrets(sql) } else { sql.into() };
-    let (mut rest, mut text, mut hasher, mut constants) = (sql.trim(), String::new(), DefaultHasher::new(), 0);
+    let (mut rest, mut text, mut hasher, mut constants) =
+        (sql.trim(), String::new(), DefaultHasher::new(), 0);
     let mut ordinals = OrdinalTracker::default();
     while text.len() < MAX_BYTES {
-        if let Some(length) = constant(rest).filter(|length| !ordinals.starts_item || rest[..*length].parse::<u16>().is_err()) {
+        if let Some(length) = constant(rest)
+            .filter(|length| !ordinals.starts_item || rest[..*length].parse::<u16>().is_err())
+        {
             constants += 1;
             // Writing to a `String` cannot fail.
             let _ = write!(text, "${constants}");
@@ -74,9 +82,14 @@ pub(crate) fn of(sql: &str, has_options: bool) -> StatementShape {
         }
         ordinals.advance(word);
         text.push_str(&word[..word.floor_char_boundary(MAX_BYTES)]);
-        word.bytes().chain([0]).for_each(|byte| hasher.write_u8(if word.starts_with('"') { byte } else { byte.to_ascii_lowercase() }));
+        word.bytes().chain([0]).for_each(|byte| {
+            hasher.write_u8(if word.starts_with('"') { byte } else { byte.to_ascii_lowercase() })
+        });
     }
-    StatementShape { id: hasher.finish(), text: [text.trim(), if rest.is_empty() { "" } else { " ..." }].concat() }
+    StatementShape {
+        id: hasher.finish(),
+        text: [text.trim(), if rest.is_empty() { "" } else { " ..." }].concat(),
+    }
 }
 
 #[cfg(test)]
@@ -91,7 +104,10 @@ mod tests {
 
     #[test]
     fn no_constant_is_kept() {
-        let shape = of("/* x */ SELECT t1.a, E'a\\'b', $q$c$q$\n FROM t1 WHERE b='it''s' AND c = 1.5", false);
+        let shape = of(
+            "/* x */ SELECT t1.a, E'a\\'b', $q$c$q$\n FROM t1 WHERE b='it''s' AND c = 1.5",
+            false,
+        );
         assert_eq!(shape.text, "SELECT t1.a, $1, $2 FROM t1 WHERE b=$3 AND c = $4");
         assert_eq!(shape.id, of("select t1.a,1,2 from t1 where b = $1 and c = $2", false).id);
         assert!(!of("CREATE CONNECTION c WITH (password = hunter)", true).text.contains("hunter"));

@@ -28,7 +28,10 @@ use std::sync::Arc;
 /// COPY table FROM STDIN: asks the protocol for the rows.
 pub(crate) fn start_in(session: &mut Session, copy: &CopyIn) -> Result<StatementOutcome> {
     session.check_table_writable(copy.relation, "COPY FROM")?;
-    Ok(StatementOutcome { copy_in: Some(Box::new(copy.clone())), ..StatementOutcome::done(CommandTag::Affected("COPY", 0)) })
+    Ok(StatementOutcome {
+        copy_in: Some(Box::new(copy.clone())),
+        ..StatementOutcome::done(CommandTag::Affected("COPY", 0))
+    })
 }
 
 /// COPY (query) TO STDOUT.
@@ -39,17 +42,37 @@ pub(crate) async fn out(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     let outcome = query::select(session, select, &[], cancel).await?;
-    Ok(StatementOutcome { tag: CommandTag::Rows("COPY"), copy_out: Some(options.clone()), ..outcome })
+    Ok(StatementOutcome {
+        tag: CommandTag::Rows("COPY"),
+        copy_out: Some(options.clone()),
+        ..outcome
+    })
 }
 
 /// COPY TO a Parquet file.
-pub(crate) async fn to_file(session: &mut Session, select: &SelectQuery, path: &str, cancel: &CancelToken) -> Result<StatementOutcome> {
-    let file =
-        eddyline_protocol::ConnectorSpec { connector: "file".into(), options: [("path".into(), path.into())].into(), ..Default::default() };
+pub(crate) async fn to_file(
+    session: &mut Session,
+    select: &SelectQuery,
+    path: &str,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    let file = eddyline_protocol::ConnectorSpec {
+        connector: "file".into(),
+        options: [("path".into(), path.into())].into(),
+        ..Default::default()
+    };
     let AuthorizedConnector { spec, redactor, .. } = session.own_connector(&file)?;
     let rows = query::select(session, select, &[], cancel).await?.rows;
-    let export = eddyline_connect::export_parquet(&spec.options["path"], select.query.output.clone(), rows, session.file_memory_bytes());
-    Ok(StatementOutcome::done(CommandTag::Affected("COPY", redactor.result(cancel.race(export).await)?)))
+    let export = eddyline_connect::export_parquet(
+        &spec.options["path"],
+        select.query.output.clone(),
+        rows,
+        session.file_memory_bytes(),
+    );
+    Ok(StatementOutcome::done(CommandTag::Affected(
+        "COPY",
+        redactor.result(cancel.race(export).await)?,
+    )))
 }
 
 /// A long INSERT of constants.
@@ -61,7 +84,8 @@ pub(crate) async fn insert_rows(
 ) -> Result<StatementOutcome> {
     session.check_table_writable(into.relation, "INSERT")?;
     let (count, epoch) = write_rows(session, into, rows.clone(), cancel).await?;
-    Ok(StatementOutcome::done(CommandTag::Affected("INSERT", count)).at(Some(epoch).filter(|e| *e != Epoch::default())))
+    Ok(StatementOutcome::done(CommandTag::Affected("INSERT", count))
+        .at(Some(epoch).filter(|e| *e != Epoch::default())))
 }
 
 /// The rows of a COPY as they arrive: at least one batch, with a column for each of `CopyIn::columns`.
@@ -81,7 +105,8 @@ impl CopyParts {
         while self.max_bytes.is_none_or(|limit| bytes <= limit)
             && let Some(batch) = self.batches.try_next().await?
         {
-            bytes += if self.max_bytes.is_some() { working_bytes(&batch) } else { slice_bytes(&batch) };
+            bytes +=
+                if self.max_bytes.is_some() { working_bytes(&batch) } else { slice_bytes(&batch) };
             part.push(batch);
             // Concurrent loads make do with smaller parts.
             if self.held.resize(2 * bytes).is_err() && self.max_bytes.is_some() && part.len() > 1 {
@@ -89,24 +114,55 @@ impl CopyParts {
             }
             self.held.resize_or_wait(2 * bytes).await?;
         }
-        Ok(part.first().map(|first| arrow::compute::concat_batches(first.schema_ref(), &part)).transpose()?)
+        Ok(part
+            .first()
+            .map(|first| arrow::compute::concat_batches(first.schema_ref(), &part))
+            .transpose()?)
     }
 }
 
-pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: CopyRows, cancel: &CancelToken) -> Result<(u64, Epoch)> {
-    let (statement, catalog) = session.pending_copy.take().ok_or_else(|| Error::internal("no COPY is waiting for rows"))?;
-    let mut parts = CopyParts { batches: rows.fuse(), held: session.account.charge(), max_bytes: bulk::part_bytes(session) };
-    let rows = cancel.race(parts.next()).await?.ok_or_else(|| Error::internal("a COPY has no batch"))?;
+pub(crate) async fn copy_in(
+    session: &mut Session,
+    copy: &CopyIn,
+    rows: CopyRows,
+    cancel: &CancelToken,
+) -> Result<(u64, Epoch)> {
+    let (statement, catalog) = session
+        .pending_copy
+        .take()
+        .ok_or_else(|| Error::internal("no COPY is waiting for rows"))?;
+    let mut parts = CopyParts {
+        batches: rows.fuse(),
+        held: session.account.charge(),
+        max_bytes: bulk::part_bytes(session),
+    };
+    let rows =
+        cancel.race(parts.next()).await?.ok_or_else(|| Error::internal("a COPY has no batch"))?;
     let start = StatementStart::new(session, session.frontend.catalog().version);
     let names = column_names(&catalog, copy);
     let rest = Some(&mut parts).filter(|parts| !parts.batches.is_done());
-    with_retries(&mut RowInsert { session, statement, bound: Some((copy.clone(), catalog)), names, rows: Some(rows), rest, start }, cancel)
-        .await
+    with_retries(
+        &mut RowInsert {
+            session,
+            statement,
+            bound: Some((copy.clone(), catalog)),
+            names,
+            rows: Some(rows),
+            rest,
+            start,
+        },
+        cancel,
+    )
+    .await
 }
 
 fn column_names(catalog: &Catalog, copy: &CopyIn) -> Vec<String> {
     let columns = catalog.relations.get(&copy.relation).map_or(&[][..], |table| &table.columns);
-    copy.columns.iter().filter_map(|column| columns.get(*column)).map(|column| column.name.clone()).collect()
+    copy.columns
+        .iter()
+        .filter_map(|column| columns.get(*column))
+        .map(|column| column.name.clone())
+        .collect()
 }
 
 /// Rows that have arrived for a COPY statement, which is bound again for each retry.
@@ -149,10 +205,18 @@ impl Retryable for RowInsert<'_> {
             _ => bind_copy(self.session, &self.statement)?,
         };
         // Without a column list, the rows are for the columns that the table had when they were requested.
-        let copy = match catalog.relations.get(&copy.relation).filter(|_| column_names(&catalog, &copy) != self.names) {
+        let copy = match catalog
+            .relations
+            .get(&copy.relation)
+            .filter(|_| column_names(&catalog, &copy) != self.names)
+        {
             Some(table) => {
                 let schema = eddyline_protocol::database::split_schema(&table.schema_name).1;
-                bind_columns(self.session, &format!("{}.{}", quoted(schema), quoted(&table.name)), &self.names)?
+                bind_columns(
+                    self.session,
+                    &format!("{}.{}", quoted(schema), quoted(&table.name)),
+                    &self.names,
+                )?
             }
             None => copy,
         };
@@ -162,19 +226,27 @@ impl Retryable for RowInsert<'_> {
         } else {
             let is_own = self.session.begin_autocommit();
             let written = Box::pin(self.write_parts(&copy, cancel)).await;
-            commit::end_autocommit(self.session, is_own, written, cancel).await.map(|(rows, epoch)| (rows, epoch.unwrap_or_default()))
+            commit::end_autocommit(self.session, is_own, written, cancel)
+                .await
+                .map(|(rows, epoch)| (rows, epoch.unwrap_or_default()))
         };
         self.session.dependencies = None;
         done
     }
 
     async fn retry_reason(&mut self, error: &Error) -> Option<RetryReason> {
-        let reason = RetryReason::of(error, RetryReason::DefinitionChanged).filter(|_| self.rows.is_some())?;
+        let reason = RetryReason::of(error, RetryReason::DefinitionChanged)
+            .filter(|_| self.rows.is_some())?;
         self.start.allows(self.session, reason).await.then_some(reason)
     }
 }
 
-async fn write_rows(session: &mut Session, copy: &CopyIn, rows: RecordBatch, cancel: &CancelToken) -> Result<(u64, Epoch)> {
+async fn write_rows(
+    session: &mut Session,
+    copy: &CopyIn,
+    rows: RecordBatch,
+    cancel: &CancelToken,
+) -> Result<(u64, Epoch)> {
     session.transaction.check_alive()?;
     session.check_table_writable(copy.relation, "COPY FROM")?;
     let (relation, rows) = new_rows(session, copy, rows, cancel).await?;
@@ -191,34 +263,54 @@ pub(crate) async fn new_rows(
     cancel: &CancelToken,
 ) -> Result<(Arc<Relation>, RecordBatch)> {
     let catalog = session.view.stored();
-    let relation = catalog
-        .relations
-        .get(&copy.relation)
-        .cloned()
-        .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"))?;
+    let relation = catalog.relations.get(&copy.relation).cloned().ok_or_else(|| {
+        Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently")
+    })?;
     if rows.num_columns() != copy.columns.len() {
-        return Err(Error::user(SqlState::BAD_COPY_FORMAT, format!("{} columns were sent for {}", rows.num_columns(), copy.columns.len())));
+        return Err(Error::user(
+            SqlState::BAD_COPY_FORMAT,
+            format!("{} columns were sent for {}", rows.num_columns(), copy.columns.len()),
+        ));
     }
     let fields: Vec<Field> = copy
         .columns
         .iter()
         .chain(copy.numbered.iter().map(|(column, _)| column))
-        .map(|c| Field::new(&relation.columns[*c].name, relation.columns[*c].data_type.clone(), true))
+        .map(|c| {
+            Field::new(&relation.columns[*c].name, relation.columns[*c].data_type.clone(), true)
+        })
         .collect();
-    let mut sent: Vec<ArrayRef> =
-        rows.columns().iter().zip(&fields).map(|(a, f)| assignment::assign(a, f.data_type())).collect::<Result<_>>()?;
-    sent.extend(fields[sent.len()..].iter().map(|f| new_null_array(f.data_type(), rows.num_rows())));
+    let mut sent: Vec<ArrayRef> = rows
+        .columns()
+        .iter()
+        .zip(&fields)
+        .map(|(a, f)| assignment::assign(a, f.data_type()))
+        .collect::<Result<_>>()?;
+    sent.extend(
+        fields[sent.len()..].iter().map(|f| new_null_array(f.data_type(), rows.num_rows())),
+    );
     let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
     let sent = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), sent, &options)?;
-    let numbered: Vec<_> = copy.numbered.iter().enumerate().map(|(n, (_, sequence))| (copy.columns.len() + n, *sequence)).collect();
+    let numbered: Vec<_> = copy
+        .numbered
+        .iter()
+        .enumerate()
+        .map(|(n, (_, sequence))| (copy.columns.len() + n, *sequence))
+        .collect();
     let numbers = session.numbers.clone();
     let sent = cancel.race(numbers.fill(sent, &numbered)).await?;
     let mut columns = Vec::with_capacity(copy.exprs.len());
     for expr in &copy.exprs {
-        columns.push(CompiledExpr::compile(&expr.bytes, sent.schema_ref())?.evaluate_strict(&sent)?);
+        columns
+            .push(CompiledExpr::compile(&expr.bytes, sent.schema_ref())?.evaluate_strict(&sent)?);
     }
-    let schema =
-        Schema::new(columns.iter().enumerate().map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true)).collect::<Vec<_>>());
+    let schema = Schema::new(
+        columns
+            .iter()
+            .enumerate()
+            .map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true))
+            .collect::<Vec<_>>(),
+    );
     let full = RecordBatch::try_new_with_options(Arc::new(schema), columns, &options)?;
     eddyline_serving::write::rows::fitted(&relation, full).map(|rows| (relation, rows))
 }
@@ -232,23 +324,36 @@ pub(crate) async fn replay(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     session.check_writable("REPLAY ERRORS")?;
-    let AuthorizedConnector { spec, redactor, .. } =
-        session.frontend.authorizer(&session.view.stored()).connector(&spec.from, &spec.connector)?;
+    let AuthorizedConnector { spec, redactor, .. } = session
+        .frontend
+        .authorizer(&session.view.stored())
+        .connector(&spec.from, &spec.connector)?;
     let mut found = query::select(session, errors, &[], cancel).await?;
     let mut messages = Vec::new();
     while let Some(batch) = found.rows.next().await {
         let batch = batch?;
-        let rows = batch.column(0).as_binary::<i32>().iter().zip(batch.column(1).as_string::<i32>());
-        messages.extend(
-            rows.filter_map(|(payload, position)| {
-                Some(UndecodedRecord { payload: payload?.to_vec(), position: position.map(str::to_owned) })
-            }),
-        );
+        let rows =
+            batch.column(0).as_binary::<i32>().iter().zip(batch.column(1).as_string::<i32>());
+        messages.extend(rows.filter_map(|(payload, position)| {
+            Some(UndecodedRecord {
+                payload: payload?.to_vec(),
+                position: position.map(str::to_owned),
+            })
+        }));
     }
     let catalog = session.catalog();
-    let schema = catalog.named(into, &[]).map_or(eddyline_protocol::catalog::DEFAULT_SCHEMA, |table| &table.schema_name);
+    let schema = catalog
+        .named(into, &[])
+        .map_or(eddyline_protocol::catalog::DEFAULT_SCHEMA, |table| &table.schema_name);
     let defaults = column_defaults(&catalog, schema, &spec.columns);
-    let decoded = cancel.race(eddyline_connect::replay_records(&spec, &defaults, &messages, &session.frontend.limits().access)).await;
+    let decoded = cancel
+        .race(eddyline_connect::replay_records(
+            &spec,
+            &defaults,
+            &messages,
+            &session.frontend.limits().access,
+        ))
+        .await;
     let (rows, refused) = redactor.result(decoded)?;
     let mut notices = Vec::new();
     if let Some(first) = refused.first() {
@@ -260,7 +365,8 @@ pub(crate) async fn replay(
     }
     let count = rows.num_rows() as u64;
     if count > 0 {
-        let columns: Vec<String> = rows.schema().fields().iter().map(|f| f.name().clone()).collect();
+        let columns: Vec<String> =
+            rows.schema().fields().iter().map(|f| f.name().clone()).collect();
         insert(session, into, &columns, rows, cancel).await?;
     }
     Ok(StatementOutcome::done(CommandTag::Affected("REPLAY", count)).with_notices(notices))
@@ -276,8 +382,19 @@ pub(crate) async fn insert(
 ) -> Result<(u64, Epoch)> {
     let statement = copy_statement(table, columns)?;
     let start = StatementStart::new(session, session.frontend.catalog().version);
-    with_retries(&mut RowInsert { session, statement, bound: None, names: columns.to_vec(), rows: Some(rows), rest: None, start }, cancel)
-        .await
+    with_retries(
+        &mut RowInsert {
+            session,
+            statement,
+            bound: None,
+            names: columns.to_vec(),
+            rows: Some(rows),
+            rest: None,
+            start,
+        },
+        cancel,
+    )
+    .await
 }
 
 /// Binds an insert into the named columns of a table.
@@ -287,9 +404,16 @@ pub(crate) fn bind_columns(session: &Session, table: &str, columns: &[String]) -
 
 /// COPY binds to exactly what is needed: an expression for each column over those that are given.
 fn copy_statement(table: &str, columns: &[String]) -> Result<SessionStatement> {
-    let text = format!("COPY {table} ({}) FROM STDIN", columns.iter().map(|c| quoted(c)).collect::<Vec<_>>().join(", "));
+    let text = format!(
+        "COPY {table} ({}) FROM STDIN",
+        columns.iter().map(|c| quoted(c)).collect::<Vec<_>>().join(", ")
+    );
     let parsed = eddyline_sql::parse(&text)?;
-    parsed.into_iter().next().map(SessionStatement::of).ok_or_else(|| Error::internal("COPY was not parsed"))
+    parsed
+        .into_iter()
+        .next()
+        .map(SessionStatement::of)
+        .ok_or_else(|| Error::internal("COPY was not parsed"))
 }
 
 fn bind_copy(session: &Session, statement: &SessionStatement) -> Result<CopyIn> {

@@ -41,7 +41,18 @@ pub struct QueryCursor {
 impl QueryCursor {
     fn new(schema: SchemaRef, rows: RowStream, options: CursorOptions, held: MemoryCharge) -> Self {
         let (kept, rows) = (VecDeque::new(), Mutex::new(rows.fuse()));
-        QueryCursor { schema, rows, options, kept, first: 0, read: 0, bytes: 0, held, ended: false, position: 0 }
+        QueryCursor {
+            schema,
+            rows,
+            options,
+            kept,
+            first: 0,
+            read: 0,
+            bytes: 0,
+            held,
+            ended: false,
+            position: 0,
+        }
     }
 
     /// Columns of the result.
@@ -65,8 +76,12 @@ impl QueryCursor {
                 self.jump(target).await?
             }
             FetchDirection::Absolute(n) => self.jump(clamp(n.unsigned_abs())).await?,
-            FetchDirection::Relative(n) if n < 0 => self.jump(self.position.saturating_sub(clamp(n.unsigned_abs()))).await?,
-            FetchDirection::Relative(n) => self.jump(self.position.saturating_add(clamp(n.unsigned_abs()))).await?,
+            FetchDirection::Relative(n) if n < 0 => {
+                self.jump(self.position.saturating_sub(clamp(n.unsigned_abs()))).await?
+            }
+            FetchDirection::Relative(n) => {
+                self.jump(self.position.saturating_add(clamp(n.unsigned_abs()))).await?
+            }
         };
         if !self.options.scroll {
             self.forget();
@@ -99,7 +114,11 @@ impl QueryCursor {
         }
         self.read_to(target).await?;
         self.position = target.min(self.read + 1);
-        if (1..=self.read).contains(&target) { self.slice(target - 1, target) } else { Ok(RecordBatch::new_empty(self.schema.clone())) }
+        if (1..=self.read).contains(&target) {
+            self.slice(target - 1, target)
+        } else {
+            Ok(RecordBatch::new_empty(self.schema.clone()))
+        }
     }
 
     fn check_back(&self) -> Result<()> {
@@ -119,8 +138,12 @@ impl QueryCursor {
                     let batch = batch?;
                     self.bytes += slice_bytes(&batch);
                     if self.options.scroll && self.bytes > MAX_SCROLL_BYTES {
-                        return Err(Error::new(ErrorKind::User, SqlState::OUT_OF_MEMORY, "scrollable cursor exceeds its buffer limit")
-                            .with_hint("Declare it without SCROLL."));
+                        return Err(Error::new(
+                            ErrorKind::User,
+                            SqlState::OUT_OF_MEMORY,
+                            "scrollable cursor exceeds its buffer limit",
+                        )
+                        .with_hint("Declare it without SCROLL."));
                     }
                     self.held.resize(self.held.bytes() + slice_bytes(&batch))?;
                     self.read += batch.num_rows();
@@ -176,8 +199,11 @@ pub(crate) async fn declare(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     if !session.transaction.is_open() && !options.hold {
-        return Err(Error::user(SqlState::NO_ACTIVE_TRANSACTION, "DECLARE CURSOR can only be used in transaction blocks")
-            .with_hint("BEGIN first, or declare it WITH HOLD."));
+        return Err(Error::user(
+            SqlState::NO_ACTIVE_TRANSACTION,
+            "DECLARE CURSOR can only be used in transaction blocks",
+        )
+        .with_hint("BEGIN first, or declare it WITH HOLD."));
     }
     check_new(session, name)?;
     // The cursor lives longer than the statement: a later cancel request must not end it.
@@ -193,16 +219,26 @@ pub(crate) async fn declare(
     }?;
     cancel.check()?;
     let schema = outcome.schema.ok_or_else(|| Error::internal("a query has no columns"))?;
-    session.cursors.insert(name.to_owned(), QueryCursor::new(schema, outcome.rows, options, session.account.charge()));
-    Ok(StatementOutcome::done(CommandTag::Plain("DECLARE CURSOR".into())).with_notices(outcome.notices))
+    session.cursors.insert(
+        name.to_owned(),
+        QueryCursor::new(schema, outcome.rows, options, session.account.charge()),
+    );
+    Ok(StatementOutcome::done(CommandTag::Plain("DECLARE CURSOR".into()))
+        .with_notices(outcome.notices))
 }
 
 impl Session {
     /// Makes a cursor of the rest of a portal's rows.
     pub fn adopt_cursor(&mut self, name: &str, schema: &SchemaRef, rows: RowStream) {
-        let fields = schema.fields().iter().map(|field| Field::clone(field).with_data_type(self.client_type(field.data_type())));
+        let fields = schema
+            .fields()
+            .iter()
+            .map(|field| Field::clone(field).with_data_type(self.client_type(field.data_type())));
         let schema = Schema::new(fields.collect::<Vec<_>>());
-        self.cursors.insert(name.to_owned(), QueryCursor::new(schema.into(), rows, CursorOptions::default(), self.account.charge()));
+        self.cursors.insert(
+            name.to_owned(),
+            QueryCursor::new(schema.into(), rows, CursorOptions::default(), self.account.charge()),
+        );
     }
 
     /// The protocol's Close for a cursor.
@@ -235,11 +271,14 @@ pub(crate) fn close(session: &mut Session, name: Option<&str>) -> Result<Stateme
             session.feeds.clear();
         }
         Some(name) => {
-            let was_there = session.cursors.remove(name).is_some() || session.feeds.remove(name).is_some();
+            let was_there =
+                session.cursors.remove(name).is_some() || session.feeds.remove(name).is_some();
             was_there.then_some(()).ok_or_else(|| unknown_cursor(name))?;
         }
     }
-    Ok(StatementOutcome::done(CommandTag::Plain(if name.is_none() { "CLOSE CURSOR ALL" } else { "CLOSE CURSOR" }.into())))
+    Ok(StatementOutcome::done(CommandTag::Plain(
+        if name.is_none() { "CLOSE CURSOR ALL" } else { "CLOSE CURSOR" }.into(),
+    )))
 }
 
 /// Fails with 42P03 if the cursor exists.

@@ -67,10 +67,17 @@ pub(crate) async fn insert(
     cancel: &CancelToken,
 ) -> Result<IdempotentInsert> {
     if request.key.is_empty() || request.key.chars().count() > MAX_KEY {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("idempotency key must have 1 to {MAX_KEY} characters")));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("idempotency key must have 1 to {MAX_KEY} characters"),
+        ));
     }
     // Check the privilege before creating the key table.
-    if !session.frontend.catalog().has_privilege(session.user(), Privilege::Insert, &PrivilegeObject::Relation(relation.id)) {
+    if !session.frontend.catalog().has_privilege(
+        session.user(),
+        Privilege::Insert,
+        &PrivilegeObject::Relation(relation.id),
+    ) {
         let message = format!("permission denied for {} {}", relation.kind.name(), relation.name);
         return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message));
     }
@@ -78,7 +85,8 @@ pub(crate) async fn insert(
     // Keys are scoped to the user.
     let name = format!("{}\n{}", session.user(), request.key);
     let key: ArrayRef = Arc::new(StringArray::from(vec![name]));
-    let body: String = digest(&SHA256, request.body).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let body: String =
+        digest(&SHA256, request.body).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     let serving = session.frontend.serving().clone();
     let desc = serving.pin(&[keys.id], ReadFreshness::Latest)?.relation(keys.id)?.1;
     let stored = desc.key_codec()?.encode(std::slice::from_ref(&key), 1)?;
@@ -91,7 +99,8 @@ pub(crate) async fn insert(
     if !found.is_empty() {
         if before.column(0).as_string::<i32>().value(0) != body {
             let message = format!("the key \"{}\" was used for another request", request.key);
-            return Err(Error::user(SqlState::UNIQUE_VIOLATION, message).with_hint("Use a new key for each request."));
+            return Err(Error::user(SqlState::UNIQUE_VIOLATION, message)
+                .with_hint("Use a new key for each request."));
         }
         let rows = before.column(1).as_primitive::<Int64Type>().value(0).cast_unsigned();
         // The earlier insert may be visible but not yet durable.
@@ -101,7 +110,8 @@ pub(crate) async fn insert(
     }
     session.begin_text();
     let inserted = async {
-        let table = format!("{}.{}", copy::quoted(&relation.schema_name), copy::quoted(&relation.name));
+        let table =
+            format!("{}.{}", copy::quoted(&relation.schema_name), copy::quoted(&relation.name));
         let (count, _) = copy::insert(session, &table, columns, rows, cancel).await?;
         let at: ArrayRef = Arc::new(Int64Array::from(vec![clock::unix_millis().cast_signed()]));
         let of_rows: ArrayRef = Arc::new(Int64Array::from(vec![count.cast_signed()]));
@@ -142,7 +152,8 @@ pub(crate) async fn internal_table(frontend: &Frontend, name: &str) -> Result<Ar
         }
         clock::sleep(POLL_INTERVAL).await;
     }
-    Err(Error::unavailable("idempotency key table is not ready").with_hint("Send the request again."))
+    Err(Error::unavailable("idempotency key table is not ready")
+        .with_hint("Send the request again."))
 }
 
 /// An internal session with synchronous commit.
@@ -152,7 +163,10 @@ pub(crate) fn internal_session(frontend: &Frontend, database: &str) -> Result<Se
         user: ROOT.into(),
         database: database.into(),
         peer: "the server itself".into(),
-        settings: vec![("synchronous_commit".into(), "on".into()), ("default_transaction_isolation".into(), "read committed".into())],
+        settings: vec![
+            ("synchronous_commit".into(), "on".into()),
+            ("default_transaction_isolation".into(), "read committed".into()),
+        ],
     };
     frontend.open(options)
 }
@@ -176,7 +190,9 @@ fn sweep(frontend: &Frontend, keys: &Relation) {
     drop(sweeps);
     let (frontend, name) = (frontend.clone(), keys.name.clone());
     spawn::task("old keys of requests", async move {
-        let sql = format!("DELETE FROM {SCHEMA}.{name} WHERE at < extract(epoch FROM now() - INTERVAL '{KEY_RETENTION}') * 1000");
+        let sql = format!(
+            "DELETE FROM {SCHEMA}.{name} WHERE at < extract(epoch FROM now() - INTERVAL '{KEY_RETENTION}') * 1000"
+        );
         if let Err(error) = as_root(&frontend, &sql).await {
             tracing::warn!(%error, table = name, "could not delete expired idempotency keys; retrying in an hour");
         }
@@ -190,7 +206,12 @@ pub(crate) fn forget_dropped(frontend: &Frontend) {
         let of = keys.name.strip_prefix("of_").and_then(|id| id.parse().ok()).map(ObjectId);
         of.is_some_and(|of| !catalog.relations.contains_key(&of))
     };
-    let left: Vec<ObjectId> = catalog.relations.values().filter(|r| r.schema_name == SCHEMA && is_left(r)).map(|r| r.id).collect();
+    let left: Vec<ObjectId> = catalog
+        .relations
+        .values()
+        .filter(|r| r.schema_name == SCHEMA && is_left(r))
+        .map(|r| r.id)
+        .collect();
     if left.is_empty() {
         return;
     }

@@ -22,7 +22,9 @@ pub struct KeyLookupRows {
 
 /// Whether a relation is stored and has a key of visible columns.
 pub fn has_lookup(relation: &Relation) -> bool {
-    relation.table.is_some() && !relation.key.is_empty() && relation.key.iter().all(|c| !relation.columns[*c].hidden)
+    relation.table.is_some()
+        && !relation.key.is_empty()
+        && relation.key.iter().all(|c| !relation.columns[*c].hidden)
 }
 
 fn check_readable(session: &Session, relation: &Relation) -> Result<()> {
@@ -34,7 +36,11 @@ fn check_readable(session: &Session, relation: &Relation) -> Result<()> {
 }
 
 /// At which epoch the session would read a relation; `None`: it keeps no rows.
-pub(crate) async fn epoch_of(session: &mut Session, relation: &Relation, cancel: &CancelToken) -> Result<Option<Epoch>> {
+pub(crate) async fn epoch_of(
+    session: &mut Session,
+    relation: &Relation,
+    cancel: &CancelToken,
+) -> Result<Option<Epoch>> {
     check_readable(session, relation)?;
     if relation.table.is_none() {
         return Ok(None);
@@ -54,9 +60,15 @@ pub(crate) async fn lookup(
     let point = query::pin(session, &[relation.id], cancel).await?;
     let reader = RelationReader::new(&point, relation.id)?;
     let stored = reader.desc().key_columns();
-    let in_order = stored.iter().map(|c| relation.key.iter().position(|k| k == c).and_then(|at| key.get(at)).cloned());
+    let in_order = stored
+        .iter()
+        .map(|c| relation.key.iter().position(|k| k == c).and_then(|at| key.get(at)).cloned());
     let in_order: Option<Vec<ArrayRef>> = in_order.collect();
-    let Some(in_order) = in_order.filter(|all| all.len() == relation.key.len() && !reader.is_weighted()) else { return Ok(None) };
+    let Some(in_order) =
+        in_order.filter(|all| all.len() == relation.key.len() && !reader.is_weighted())
+    else {
+        return Ok(None);
+    };
     let count = key.first().map_or(0, |k| k.len());
     let keys = reader.desc().key_codec()?.encode(&in_order, count)?;
     let (places, rows) = cancel.race(reader.get(&keys, columns)).await?;
@@ -65,7 +77,13 @@ pub(crate) async fn lookup(
     if places.iter().all(is_asked) {
         return Ok(Some(KeyLookupRows { places, rows, epoch, notices }));
     }
-    let kept: arrow::array::BooleanArray = places.iter().map(|place| Some(is_asked(place))).collect();
+    let kept: arrow::array::BooleanArray =
+        places.iter().map(|place| Some(is_asked(place))).collect();
     let rows = arrow::compute::filter_record_batch(&rows, &kept)?;
-    Ok(Some(KeyLookupRows { places: places.into_iter().filter(is_asked).collect(), rows, epoch, notices }))
+    Ok(Some(KeyLookupRows {
+        places: places.into_iter().filter(is_asked).collect(),
+        rows,
+        epoch,
+        notices,
+    }))
 }

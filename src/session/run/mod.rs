@@ -55,7 +55,8 @@ pub(crate) async fn run(
         // COMMIT and ROLLBACK must work in a failed block; binding them needs nothing that could have failed.
         Err(e) => return Err(session.transaction.check_alive().err().unwrap_or(e)),
     };
-    if !matches!(&*bound, BoundStatement::Transaction(statement) if control::ends_failure(statement)) {
+    if !matches!(&*bound, BoundStatement::Transaction(statement) if control::ends_failure(statement))
+    {
         session.transaction.check_alive()?;
         session.view.check()?;
     }
@@ -63,9 +64,11 @@ pub(crate) async fn run(
         let ended = Box::pin(commit::end_block(session, cancel)).await?;
         session.notices.extend(ended.notices);
     }
-    session.pending_copy = matches!(*bound, BoundStatement::CopyIn(_)).then(|| (prepared.statement.clone(), catalog.clone()));
+    session.pending_copy = matches!(*bound, BoundStatement::CopyIn(_))
+        .then(|| (prepared.statement.clone(), catalog.clone()));
     let start = StatementStart::new(session, version);
-    let mut statement = StatementRun { session, prepared, parameters, bound, catalog: Some(catalog), start };
+    let mut statement =
+        StatementRun { session, prepared, parameters, bound, catalog: Some(catalog), start };
     let done = with_retries(&mut statement, cancel).await;
     let StatementRun { session, bound, .. } = statement;
     let ignored = prepared.statement.parsed().ignored_options();
@@ -73,7 +76,9 @@ pub(crate) async fn run(
         return failures::of_verification(session, &bound, done);
     }
     let done = done.map_err(|error| failures::of_statement(session, &bound, error));
-    done.map(|outcome| outcome.with_notices(ignored.into_iter().map(|message| Notice::warning("01000", message))))
+    done.map(|outcome| {
+        outcome.with_notices(ignored.into_iter().map(|message| Notice::warning("01000", message)))
+    })
 }
 
 /// A statement that is bound again for each retry.
@@ -99,9 +104,15 @@ impl Retryable for StatementRun<'_> {
         self.session.dependencies = self.catalog.take().map(PlanDependencies::new);
         let done = match &*self.bound {
             // Bypass `dispatch`, whose future is as large as that of its largest statement.
-            BoundStatement::Query(select) => Box::pin(query::select(self.session, select, self.parameters, cancel)).await,
-            BoundStatement::Dml(dml) => Box::pin(statement::run(self.session, dml, self.parameters, cancel)).await,
-            BoundStatement::Transaction(statement) => Box::pin(control::run(self.session, statement, cancel)).await,
+            BoundStatement::Query(select) => {
+                Box::pin(query::select(self.session, select, self.parameters, cancel)).await
+            }
+            BoundStatement::Dml(dml) => {
+                Box::pin(statement::run(self.session, dml, self.parameters, cancel)).await
+            }
+            BoundStatement::Transaction(statement) => {
+                Box::pin(control::run(self.session, statement, cancel)).await
+            }
             bound => dispatch(self.session, bound, self.parameters, cancel).await,
         };
         self.session.dependencies = None;
@@ -111,14 +122,22 @@ impl Retryable for StatementRun<'_> {
     async fn retry_reason(&mut self, error: &Error) -> Option<RetryReason> {
         use {BoundStatement as B, RetryReason as R};
         let reason = match (&*self.bound, RetryReason::of(error, R::DefinitionChanged)) {
-            (B::Dml(_) | B::Compound(_) | B::InsertRows { .. } | B::Execute { .. }, reason) => reason?,
-            (B::Query(_) | B::Declare { .. } | B::CopyOut { .. } | B::Analyze { .. }, Some(R::SourceIncomplete)) => R::SourceIncomplete,
-            (B::Query(_) | B::Ddl(_) | B::Transaction(TransactionStatement::Lock { .. }), Some(R::DefinitionChanged)) => {
-                R::DefinitionChanged
+            (B::Dml(_) | B::Compound(_) | B::InsertRows { .. } | B::Execute { .. }, reason) => {
+                reason?
             }
+            (
+                B::Query(_) | B::Declare { .. } | B::CopyOut { .. } | B::Analyze { .. },
+                Some(R::SourceIncomplete),
+            ) => R::SourceIncomplete,
+            (
+                B::Query(_) | B::Ddl(_) | B::Transaction(TransactionStatement::Lock { .. }),
+                Some(R::DefinitionChanged),
+            ) => R::DefinitionChanged,
             // A plan for an outdated definition also fails in these ways.
             (B::Query(_), None) if error.kind() == ErrorKind::Internal => R::DefinitionChanged,
-            (B::Ddl(_), None) if error.sqlstate() == SqlState::UNDEFINED_TABLE => R::DefinitionChanged,
+            (B::Ddl(_), None) if error.sqlstate() == SqlState::UNDEFINED_TABLE => {
+                R::DefinitionChanged
+            }
             _ => return None,
         };
         self.start.allows(self.session, reason).await.then_some(reason)
@@ -133,8 +152,13 @@ fn runs_alone(session: &Session, bound: &BoundStatement) -> bool {
             [DdlStep::Replace(replace)] => ddl::replace::background::is_requested(session, replace),
             steps => matches!(steps, [DdlStep::Change(CatalogChange::CreateDatabase { .. })]),
         },
-        BoundStatement::Cdc(statement) => matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. }),
-        BoundStatement::DropDatabase { .. } | BoundStatement::Subscribe(_) | BoundStatement::Discard(_) | BoundStatement::Admin(_) => true,
+        BoundStatement::Cdc(statement) => {
+            matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. })
+        }
+        BoundStatement::DropDatabase { .. }
+        | BoundStatement::Subscribe(_)
+        | BoundStatement::Discard(_)
+        | BoundStatement::Admin(_) => true,
         BoundStatement::FindColumns { .. }
         | BoundStatement::RefreshSchema(_)
         | BoundStatement::SetSecret { .. }
@@ -173,69 +197,120 @@ pub(crate) fn dispatch<'a>(
 ) -> BoxFuture<'a, Result<StatementOutcome>> {
     Box::pin(async move {
         match bound {
-            BoundStatement::Query(select) => query::select(session, select, parameters, cancel).await,
-            BoundStatement::Compound(statement) => Box::pin(compound::run(session, statement, parameters, cancel)).await,
+            BoundStatement::Query(select) => {
+                query::select(session, select, parameters, cancel).await
+            }
+            BoundStatement::Compound(statement) => {
+                Box::pin(compound::run(session, statement, parameters, cancel)).await
+            }
             BoundStatement::Dml(dml) => statement::run(session, dml, parameters, cancel).await,
-            BoundStatement::CreateRelation(create) => Box::pin(ddl::create_one(session, create, cancel)).await,
-            BoundStatement::Ddl(statement) => Box::pin(ddl::run(session, statement, parameters, cancel)).await,
-            BoundStatement::DropDatabase { name, is_forced } => ddl::database::drop_database(session, name, *is_forced, cancel).await,
-            BoundStatement::FindColumns { spec, create } => ddl::create::with_inferred_columns(session, spec, create, cancel).await,
-            BoundStatement::RefreshSchema(relation) => ddl::create::refresh_schema(session, relation, cancel).await,
+            BoundStatement::CreateRelation(create) => {
+                Box::pin(ddl::create_one(session, create, cancel)).await
+            }
+            BoundStatement::Ddl(statement) => {
+                Box::pin(ddl::run(session, statement, parameters, cancel)).await
+            }
+            BoundStatement::DropDatabase { name, is_forced } => {
+                ddl::database::drop_database(session, name, *is_forced, cancel).await
+            }
+            BoundStatement::FindColumns { spec, create } => {
+                ddl::create::with_inferred_columns(session, spec, create, cancel).await
+            }
+            BoundStatement::RefreshSchema(relation) => {
+                ddl::create::refresh_schema(session, relation, cancel).await
+            }
             BoundStatement::Cdc(statement) => Box::pin(cdc::run(session, statement, cancel)).await,
             BoundStatement::SetRole(role) => roles::set(session, role, cancel).await,
-            BoundStatement::CreateToken(token) => crate::tokens::create(session, token, cancel).await,
-            BoundStatement::Replay { errors, spec, into } => copy::replay(session, errors, spec, into, cancel).await,
+            BoundStatement::CreateToken(token) => {
+                crate::tokens::create(session, token, cancel).await
+            }
+            BoundStatement::Replay { errors, spec, into } => {
+                copy::replay(session, errors, spec, into, cancel).await
+            }
             BoundStatement::SetSecret { name, value, replace, if_not_exists } => {
                 ddl::set_secret(session, name, value, *replace, *if_not_exists, cancel).await
             }
             BoundStatement::CopyIn(copy) => copy::start_in(session, copy),
-            BoundStatement::InsertRows { into, rows } => copy::insert_rows(session, into, rows, cancel).await,
-            BoundStatement::CopyOut { query, file: Some(path), .. } => copy::to_file(session, query, path, cancel).await,
-            BoundStatement::CopyOut { query, options, file: None } => copy::out(session, query, options, cancel).await,
+            BoundStatement::InsertRows { into, rows } => {
+                copy::insert_rows(session, into, rows, cancel).await
+            }
+            BoundStatement::CopyOut { query, file: Some(path), .. } => {
+                copy::to_file(session, query, path, cancel).await
+            }
+            BoundStatement::CopyOut { query, options, file: None } => {
+                copy::out(session, query, options, cancel).await
+            }
             BoundStatement::Explain { lines, json } => settings::explain(lines, *json),
             BoundStatement::ExplainExecute { name, json } => {
                 let statement = named_statements::explained(session, name, *json)?;
                 let bound = BindEnvironment::of(session).bind(&statement)?;
                 dispatch(session, &bound, &[], cancel).await
             }
-            BoundStatement::Analyze { query, lookup } => query::analyze(session, query, lookup.as_deref(), cancel).await,
-            BoundStatement::SetVariable { name, value, local: false } if settings::opts_out_of_transactions(session, name) => {
+            BoundStatement::Analyze { query, lookup } => {
+                query::analyze(session, query, lookup.as_deref(), cancel).await
+            }
+            BoundStatement::SetVariable { name, value, local: false }
+                if settings::opts_out_of_transactions(session, name) =>
+            {
                 let done = settings::set(session, name, value.as_deref(), false)?;
                 Box::pin(commit::end_block(session, cancel)).await?;
                 Ok(done
                     .with_notices([Notice::notice("the transaction block has ended: each statement commits by itself, as in RisingWave")]))
             }
-            BoundStatement::SetVariable { name, value, local } => settings::set(session, name, value.as_deref(), *local),
+            BoundStatement::SetVariable { name, value, local } => {
+                settings::set(session, name, value.as_deref(), *local)
+            }
             BoundStatement::ShowVariable { name } => settings::show(session, name),
             BoundStatement::ResetVariable { name } => settings::reset(session, name.as_deref()),
             BoundStatement::Admin(command) => Box::pin(admin::run(session, command, cancel)).await,
-            BoundStatement::Transaction(statement) => control::run(session, statement, cancel).await,
-            BoundStatement::Prepare { name, types, statement } => named_statements::prepare(session, name, types, statement, cancel).await,
+            BoundStatement::Transaction(statement) => {
+                control::run(session, statement, cancel).await
+            }
+            BoundStatement::Prepare { name, types, statement } => {
+                named_statements::prepare(session, name, types, statement, cancel).await
+            }
             BoundStatement::Execute { name, values } => {
-                let arrays =
-                    values.iter().map(|v| v.to_array().map_err(eddyline_expr::errors::from_datafusion)).collect::<Result<Vec<_>>>()?;
+                let arrays = values
+                    .iter()
+                    .map(|v| v.to_array().map_err(eddyline_expr::errors::from_datafusion))
+                    .collect::<Result<Vec<_>>>()?;
                 named_statements::execute(session, name, arrays, cancel).await
             }
-            BoundStatement::Deallocate { name } => named_statements::deallocate(session, name.as_deref()),
-            BoundStatement::Declare { name, query, options } => cursor::declare(session, name, query, parameters, *options, cancel).await,
-            BoundStatement::Fetch { name, motion, wait, .. } if session.feeds.contains_key(name) => {
+            BoundStatement::Deallocate { name } => {
+                named_statements::deallocate(session, name.as_deref())
+            }
+            BoundStatement::Declare { name, query, options } => {
+                cursor::declare(session, name, query, parameters, *options, cancel).await
+            }
+            BoundStatement::Fetch { name, motion, wait, .. }
+                if session.feeds.contains_key(name) =>
+            {
                 subscribe::fetch(session, name, *motion, *wait, cancel).await
             }
-            BoundStatement::Fetch { name, motion, only_moves, .. } => cursor::fetch(session, name, *motion, *only_moves, cancel).await,
+            BoundStatement::Fetch { name, motion, only_moves, .. } => {
+                cursor::fetch(session, name, *motion, *only_moves, cancel).await
+            }
             BoundStatement::Subscribe(feed) => subscribe::follow(session, feed, cancel).await,
             BoundStatement::Close { name } => {
                 subscribe::close(session, name.as_deref()).await?;
                 cursor::close(session, name.as_deref())
             }
             BoundStatement::Discard(what) => settings::discard(session, *what, cancel).await,
-            BoundStatement::Nothing { tag } => Ok(StatementOutcome::done(CommandTag::Plain((*tag).to_owned()))),
+            BoundStatement::Nothing { tag } => {
+                Ok(StatementOutcome::done(CommandTag::Plain((*tag).to_owned())))
+            }
         }
     })
 }
 
 /// Runs a statement that was completed with columns which only a connector knows.
-pub(crate) async fn run_text(session: &mut Session, text: &str, cancel: &CancelToken) -> Result<StatementOutcome> {
-    let statement = session.parse(text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
+pub(crate) async fn run_text(
+    session: &mut Session,
+    text: &str,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    let statement =
+        session.parse(text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
     run_parsed(session, statement.parsed(), cancel).await
 }
 
@@ -252,12 +327,21 @@ fn check_parameters(prepared: &PreparedStatement, parameters: &[ArrayRef]) -> Re
     if parameters.len() != prepared.parameters.len() {
         return Err(Error::user(
             SqlState::PROTOCOL_VIOLATION,
-            format!("bind message supplies {} parameters, but prepared statement requires {}", parameters.len(), prepared.parameters.len()),
+            format!(
+                "bind message supplies {} parameters, but prepared statement requires {}",
+                parameters.len(),
+                prepared.parameters.len()
+            ),
         ));
     }
     for (i, (array, expected)) in parameters.iter().zip(&prepared.parameters).enumerate() {
         if array.len() != 1 || array.data_type() != expected {
-            return Err(Error::internal(format!("parameter ${} is {} x {}, not one {expected}", i + 1, array.len(), array.data_type())));
+            return Err(Error::internal(format!(
+                "parameter ${} is {} x {}, not one {expected}",
+                i + 1,
+                array.len(),
+                array.data_type()
+            )));
         }
     }
     Ok(())

@@ -21,7 +21,10 @@ pub(crate) async fn prepare(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     if session.named.contains_key(name) {
-        return Err(Error::user(SqlState::DUPLICATE_PREPARED, format!("prepared statement \"{name}\" already exists")));
+        return Err(Error::user(
+            SqlState::DUPLICATE_PREPARED,
+            format!("prepared statement \"{name}\" already exists"),
+        ));
     }
     let statement = SessionStatement::of(parsed.clone());
     let hints: Vec<Option<DataType>> = types.iter().cloned().map(Some).collect();
@@ -32,21 +35,40 @@ pub(crate) async fn prepare(
 }
 
 /// EXECUTE name (values).
-pub(crate) async fn execute(session: &mut Session, name: &str, values: Vec<ArrayRef>, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn execute(
+    session: &mut Session,
+    name: &str,
+    values: Vec<ArrayRef>,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     let named = session.prepared_as(name)?;
     let prepared = session.plan(&named.statement, &named.hints, cancel).await?;
     if values.len() != prepared.parameters.len() {
-        return Err(Error::user(SqlState::SYNTAX_ERROR, format!("wrong number of parameters for prepared statement \"{name}\""))
-            .with_detail(format!("Expected {} parameters but got {}.", prepared.parameters.len(), values.len())));
+        return Err(Error::user(
+            SqlState::SYNTAX_ERROR,
+            format!("wrong number of parameters for prepared statement \"{name}\""),
+        )
+        .with_detail(format!(
+            "Expected {} parameters but got {}.",
+            prepared.parameters.len(),
+            values.len()
+        )));
     }
-    let assigned = values.iter().zip(&prepared.parameters).enumerate().map(|(i, (value, to))| {
-        if !assignment::is_assignable(value.data_type(), to, true) {
-            let (from, to) = (pg_types::name(value.data_type()), pg_types::name(to));
-            let message = format!("parameter ${} of type {from} cannot be coerced to the expected type {to}", i + 1);
-            return Err(Error::user(SqlState::DATATYPE_MISMATCH, message).with_hint("You will need to rewrite or cast the expression."));
-        }
-        session.text_settings().1.dates.order.scope(|| assignment::assign(&assignment::assign(value, &session.client_type(to))?, to))
-    });
+    let assigned =
+        values.iter().zip(&prepared.parameters).enumerate().map(|(i, (value, to))| {
+            if !assignment::is_assignable(value.data_type(), to, true) {
+                let (from, to) = (pg_types::name(value.data_type()), pg_types::name(to));
+                let message = format!(
+                    "parameter ${} of type {from} cannot be coerced to the expected type {to}",
+                    i + 1
+                );
+                return Err(Error::user(SqlState::DATATYPE_MISMATCH, message)
+                    .with_hint("You will need to rewrite or cast the expression."));
+            }
+            session.text_settings().1.dates.order.scope(|| {
+                assignment::assign(&assignment::assign(value, &session.client_type(to))?, to)
+            })
+        });
     let parameters: Vec<ArrayRef> = assigned.collect::<Result<_>>()?;
     let bound = prepared.current_plan(session)?;
     crate::run::dispatch(session, &bound, &parameters, cancel).await
@@ -80,7 +102,9 @@ pub(crate) fn deallocate(session: &mut Session, name: Option<&str>) -> Result<St
             }
         }
     }
-    Ok(StatementOutcome::done(CommandTag::Plain(if name.is_none() { "DEALLOCATE ALL" } else { "DEALLOCATE" }.into())))
+    Ok(StatementOutcome::done(CommandTag::Plain(
+        if name.is_none() { "DEALLOCATE ALL" } else { "DEALLOCATE" }.into(),
+    )))
 }
 
 /// Statements that the protocol has prepared on its own: EXECUTE and DEALLOCATE know them too, as in Postgres.

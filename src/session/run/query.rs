@@ -42,7 +42,8 @@ pub(crate) async fn analyze(
     while let Some(batch) = outcome.rows.next().await {
         rows += batch?.num_rows();
     }
-    let mut lines: Vec<String> = lookup.map(str::to_owned).into_iter().chain(profile.lines()).collect();
+    let mut lines: Vec<String> =
+        lookup.map(str::to_owned).into_iter().chain(profile.lines()).collect();
     lines.iter_mut().for_each(|line| *line = eddyline_sql::without_marks(line));
     lines.push(format!("{rows} rows in {:.3} ms", (clock::monotonic_nanos() - start) as f64 / 1e6));
     settings::explain(&lines, false)
@@ -59,7 +60,8 @@ async fn profiled(
     let parameters = match select.embeddings.is_empty() {
         true => parameters,
         false => {
-            completed = Box::pin(vectors::with_embeddings(session, select, parameters, cancel)).await?;
+            completed =
+                Box::pin(vectors::with_embeddings(session, select, parameters, cancel)).await?;
             &completed
         }
     };
@@ -67,7 +69,15 @@ async fn profiled(
         pin(session, &select.reads, cancel).await?
     } else {
         let mut held = locks::none(session);
-        let point = Box::pin(locks::selected_rows(session, &select.locking, &select.reads, parameters, &mut held, cancel)).await?;
+        let point = Box::pin(locks::selected_rows(
+            session,
+            &select.locking,
+            &select.reads,
+            parameters,
+            &mut held,
+            cancel,
+        ))
+        .await?;
         if session.transaction.is_open() {
             session.transaction.keep(held);
         }
@@ -75,43 +85,78 @@ async fn profiled(
     };
     let epoch = epoch_of(&point, &select.reads);
     let warnings = stale_warnings(&point, &select.reads);
-    if let Some(lookup) = select.lookup.as_ref().filter(|lookup| is_readable(&point, lookup.relation)) {
+    if let Some(lookup) =
+        select.lookup.as_ref().filter(|lookup| is_readable(&point, lookup.relation))
+    {
         let batch = cancel.race(point_read(session, &point, lookup, parameters)).await?;
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-        let batch = RecordBatch::try_new_with_options(select.query.output.clone(), batch.columns().to_vec(), &options)?;
-        return Ok(StatementOutcome::batch(CommandTag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
+        let batch = RecordBatch::try_new_with_options(
+            select.query.output.clone(),
+            batch.columns().to_vec(),
+            &options,
+        )?;
+        return Ok(StatementOutcome::batch(CommandTag::Rows(select.tag), batch)
+            .at(epoch)
+            .with_notices(warnings));
     }
-    let (optimize, without_rule) =
-        (session.variables.is_on("eddy_optimizer"), session.variables.get("eddy_disabled_rule").unwrap_or_default());
-    if let Some(plan) = select.direct.as_ref().filter(|_| optimize && without_rule.is_empty() && profile.is_none())
-        && let Some(batch) =
-            cancel.race(direct::run(&point, vectors::search(session, plan), plan, parameters, &select.query.output)).await?
+    let (optimize, without_rule) = (
+        session.variables.is_on("eddy_optimizer"),
+        session.variables.get("eddy_disabled_rule").unwrap_or_default(),
+    );
+    if let Some(plan) =
+        select.direct.as_ref().filter(|_| optimize && without_rule.is_empty() && profile.is_none())
+        && let Some(batch) = cancel
+            .race(direct::run(
+                &point,
+                vectors::search(session, plan),
+                plan,
+                parameters,
+                &select.query.output,
+            ))
+            .await?
     {
-        return Ok(StatementOutcome::batch(CommandTag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
+        return Ok(StatementOutcome::batch(CommandTag::Rows(select.tag), batch)
+            .at(epoch)
+            .with_notices(warnings));
     }
-    let keeps_order = without_rule.is_empty() && session.variables.get("join_collapse_limit") == Some("1");
+    let keeps_order =
+        without_rule.is_empty() && session.variables.get("join_collapse_limit") == Some("1");
     let without_rule = if keeps_order { "join_order" } else { without_rule };
-    let run = QueryRun { query: &select.query, parameters, cancel, optimize, without_rule, profile };
+    let run =
+        QueryRun { query: &select.query, parameters, cancel, optimize, without_rule, profile };
     let rows = Box::pin(session.frontend.serving().query(&point, run)).await?;
-    Ok(StatementOutcome::rows(CommandTag::Rows(select.tag), rows.schema, rows.rows).at(epoch).with_notices(warnings))
+    Ok(StatementOutcome::rows(CommandTag::Rows(select.tag), rows.schema, rows.rows)
+        .at(epoch)
+        .with_notices(warnings))
 }
 
 /// A warning for each quarantined relation that is read, with the time of its rows.
 pub(crate) fn stale_warnings(point: &ReadPoint, reads: &[ObjectId]) -> Vec<Notice> {
     let catalog = point.catalog();
     let warning = |id: &ObjectId| {
-        catalog.jobs.get(&JobId::from(*id)).filter(|job| matches!(job.status, JobStatus::Quarantined { .. }))?;
+        catalog
+            .jobs
+            .get(&JobId::from(*id))
+            .filter(|job| matches!(job.status, JobStatus::Quarantined { .. }))?;
         // A stale index is not used.
         let relation = catalog.relations.get(id).filter(|relation| relation.index.is_none())?;
         let millis = point.committed(*id).millis().max(relation.created_ms);
-        let time = chrono::DateTime::from_timestamp_millis(millis as i64)?.format("%Y-%m-%d %H:%M:%S%.3f+00");
+        let time = chrono::DateTime::from_timestamp_millis(millis as i64)?
+            .format("%Y-%m-%d %H:%M:%S%.3f+00");
         let (kind, name) = (relation.kind.name(), &relation.name);
-        Some(Notice::warning("01000", format!("{kind} \"{name}\" is quarantined; its rows are as of {time} (see eddy_catalog.jobs)")))
+        Some(Notice::warning(
+            "01000",
+            format!(
+                "{kind} \"{name}\" is quarantined; its rows are as of {time} (see eddy_catalog.jobs)"
+            ),
+        ))
     };
     reads
         .iter()
         .filter_map(warning)
-        .chain(catalog.upstream_faults(reads).into_iter().map(|fault| Notice::warning("01000", fault)))
+        .chain(
+            catalog.upstream_faults(reads).into_iter().map(|fault| Notice::warning("01000", fault)),
+        )
         .collect()
 }
 
@@ -121,7 +166,12 @@ fn is_readable(point: &ReadPoint, relation: ObjectId) -> bool {
     index.is_none_or(|index| point.indexes(index.table).any(|id| id == relation))
 }
 
-async fn point_read(session: &Session, point: &ReadPoint, lookup: &KeyLookup, parameters: &[ArrayRef]) -> Result<RecordBatch> {
+async fn point_read(
+    session: &Session,
+    point: &ReadPoint,
+    lookup: &KeyLookup,
+    parameters: &[ArrayRef],
+) -> Result<RecordBatch> {
     session.frontend.serving().read_point(point, &read_of(lookup, parameters)?).await
 }
 
@@ -132,42 +182,66 @@ pub(crate) fn read_of<'l>(lookup: &'l KeyLookup, parameters: &[ArrayRef]) -> Res
         match value {
             LookupValue::Constant(value) => key.push(value.clone()),
             LookupValue::Parameter(index) => {
-                let given =
-                    parameters.get(*index..index + 1).ok_or_else(|| Error::internal("a lookup refers to a parameter that is not there"))?;
+                let given = parameters.get(*index..index + 1).ok_or_else(|| {
+                    Error::internal("a lookup refers to a parameter that is not there")
+                })?;
                 key.extend(scalars(given)?);
             }
         }
     }
-    Ok(PointRead { relation: lookup.relation, key, whole_key: lookup.whole_key, columns: &lookup.columns, limit: lookup.limit })
+    Ok(PointRead {
+        relation: lookup.relation,
+        key,
+        whole_key: lookup.whole_key,
+        columns: &lookup.columns,
+        limit: lookup.limit,
+    })
 }
 
 /// Which frontier the session reads.
 pub(crate) fn freshness(session: &Session) -> ReadFreshness {
-    let committed =
-        session.variables.get("read_freshness") == Some("committed") || session.variables.get("visibility_mode") == Some("checkpoint");
+    let committed = session.variables.get("read_freshness") == Some("committed")
+        || session.variables.get("visibility_mode") == Some("checkpoint");
     if committed { ReadFreshness::Committed } else { ReadFreshness::Latest }
 }
 
 /// Pins a read point. Fails if earlier reads were rolled back. Views in `reads` are already expanded.
-pub(crate) async fn pin(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<ReadPoint> {
+pub(crate) async fn pin(
+    session: &mut Session,
+    reads: &[ObjectId],
+    cancel: &CancelToken,
+) -> Result<ReadPoint> {
     pin_at(session, reads, freshness(session), cancel).await
 }
 
 /// The same for rows that are to be changed, whatever the session's freshness is.
-pub(crate) async fn pin_newest(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<ReadPoint> {
+pub(crate) async fn pin_newest(
+    session: &mut Session,
+    reads: &[ObjectId],
+    cancel: &CancelToken,
+) -> Result<ReadPoint> {
     pin_at(session, reads, ReadFreshness::Latest, cancel).await
 }
 
 /// The newest rows and the transaction's own, whatever its snapshot: for checks under a lock.
 pub(crate) fn latest(session: &Session, reads: &[ObjectId]) -> Result<ReadPoint> {
-    let point = session.frontend.serving().pin_in(&StoredView(&session.view), reads, ReadFreshness::Latest)?;
+    let point = session.frontend.serving().pin_in(
+        &StoredView(&session.view),
+        reads,
+        ReadFreshness::Latest,
+    )?;
     Ok(point.with_changes(session.transaction.changes().clone()))
 }
 
 /// An earlier read counts as rolled back unless meta confirms its commit in this time.
 const OUTCOME_WAIT: Duration = Duration::from_secs(2);
 
-async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshness, cancel: &CancelToken) -> Result<ReadPoint> {
+async fn pin_at(
+    session: &mut Session,
+    reads: &[ObjectId],
+    freshness: ReadFreshness,
+    cancel: &CancelToken,
+) -> Result<ReadPoint> {
     if let limit @ 1.. = session.variables.millis("max_staleness") {
         cancel.race(Box::pin(crate::health::check_staleness(session, reads, limit))).await?;
     }
@@ -183,7 +257,9 @@ async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshn
         Box::pin(settle_asynchronous(&session.frontend, |_| true, cancel)).await?;
     }
     let (frontend, view) = (&session.frontend, StoredView(&session.view));
-    let point = pin_installed(frontend, || frontend.serving().pin_in(&view, reads, freshness), cancel).await?;
+    let point =
+        pin_installed(frontend, || frontend.serving().pin_in(&view, reads, freshness), cancel)
+            .await?;
     check_not_replaced(&point, reads)?;
     // A pooled connection outlives the relations that it reads.
     if session.seen.len() > 2 * point.catalog().relations.len() && !session.transaction.is_open() {
@@ -192,16 +268,34 @@ async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshn
     for id in reads {
         let Some(frontier) = point.frontier(*id) else { continue };
         let job = JobId::from(*id);
-        let read = Frontier { collected: point.epoch(*id)?, committed: frontier.committed.max(point.committed(*id)), ..frontier };
-        let is_written_by_sessions =
-            || point.catalog().relations.get(id).is_some_and(|r| r.kind == RelationKind::Table && r.spec.is_none());
-        if read.collected > read.committed && session.transaction.is_open() && is_written_by_sessions() {
+        let read = Frontier {
+            collected: point.epoch(*id)?,
+            committed: frontier.committed.max(point.committed(*id)),
+            ..frontier
+        };
+        let is_written_by_sessions = || {
+            point
+                .catalog()
+                .relations
+                .get(id)
+                .is_some_and(|r| r.kind == RelationKind::Table && r.spec.is_none())
+        };
+        if read.collected > read.committed
+            && session.transaction.is_open()
+            && is_written_by_sessions()
+        {
             session.transaction.read_early.insert(*id);
         }
         let before = session.seen.insert(job, read);
-        if let Some(before) = before.filter(|b| b.generation != frontier.generation && b.collected > b.committed) {
+        if let Some(before) =
+            before.filter(|b| b.generation != frontier.generation && b.collected > b.committed)
+        {
             // A restart for an ALTER commits everything first.
-            let outcome = session.frontend.coordinator().wait_committed(job, before.generation, before.collected);
+            let outcome = session.frontend.coordinator().wait_committed(
+                job,
+                before.generation,
+                before.collected,
+            );
             if !matches!(clock::timeout(OUTCOME_WAIT, outcome).await, Some(Ok(()))) {
                 return Err(rolled_back());
             }
@@ -219,7 +313,8 @@ pub(crate) async fn pin_installed(
     let mut awaited_catalog = None;
     loop {
         let point = pin()?;
-        let (catalog, committed) = (point.catalog().version, frontend.coordinator().store_version());
+        let (catalog, committed) =
+            (point.catalog().version, frontend.coordinator().store_version());
         if point.snapshot().version().id >= committed || awaited_catalog == Some(catalog) {
             return Ok(point);
         }
@@ -237,7 +332,10 @@ pub(crate) async fn pin_installed(
 fn check_not_replaced(point: &ReadPoint, reads: &[ObjectId]) -> Result<()> {
     let catalog = point.catalog();
     if let Some(old) = reads.iter().find_map(|id| catalog.replaced.get(id))
-        && catalog.with_dependents([old.successor]).iter().any(|id| reads.contains(id) && catalog.jobs.contains_key(&(*id).into()))
+        && catalog
+            .with_dependents([old.successor])
+            .iter()
+            .any(|id| reads.contains(id) && catalog.jobs.contains_key(&(*id).into()))
     {
         return Err(eddyline_serving::write::rows::altered(&old.relation));
     }
@@ -250,9 +348,13 @@ fn reads_changed_view(session: &Session, reads: &[ObjectId]) -> bool {
         return false;
     }
     let catalog = session.view.stored();
-    let is_view = |r: &ObjectId| catalog.relations.get(r).is_some_and(|r| r.kind == RelationKind::MaterializedView);
+    let is_view = |r: &ObjectId| {
+        catalog.relations.get(r).is_some_and(|r| r.kind == RelationKind::MaterializedView)
+    };
     let views: Vec<ObjectId> = reads.iter().copied().filter(is_view).collect();
-    upstream(&catalog, &views).into_iter().any(|table| session.transaction.changes().of(table).is_some())
+    upstream(&catalog, &views)
+        .into_iter()
+        .any(|table| session.transaction.changes().of(table).is_some())
 }
 
 /// The error (40001) for earlier reads that a recovery rolled back.
@@ -266,7 +368,9 @@ pub(crate) fn upstream(catalog: &Catalog, relations: &[ObjectId]) -> BTreeSet<Ob
     let (mut open, mut seen) = (relations.to_vec(), BTreeSet::new());
     while let Some(id) = open.pop() {
         if seen.insert(id) {
-            open.extend(catalog.relations.get(&id).into_iter().flat_map(|relation| &relation.depends_on));
+            open.extend(
+                catalog.relations.get(&id).into_iter().flat_map(|relation| &relation.depends_on),
+            );
         }
     }
     seen

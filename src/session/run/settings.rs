@@ -26,7 +26,9 @@ impl Session {
         let applied: Result<()> = changes.into_iter().try_for_each(|(name, value, local)| {
             let notices = set(self, &name, value.as_deref(), local)?.notices;
             // Unlike on the wire, a local setting does not reach the request's next statement, which gets this warning.
-            if self.entry.options().protocol == crate::ClientProtocol::Http && self.notices.is_empty() {
+            if self.entry.options().protocol == crate::ClientProtocol::Http
+                && self.notices.is_empty()
+            {
                 self.notices = notices;
             }
             Ok(())
@@ -45,12 +47,18 @@ pub(crate) fn check_role(catalog: &Catalog, login: &str, role: &str) -> Result<(
         return Ok(());
     }
     if role != ROOT && !catalog.roles.contains_key(role) {
-        return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("role \"{role}\" does not exist")));
+        return Err(Error::user(
+            SqlState::UNDEFINED_OBJECT,
+            format!("role \"{role}\" does not exist"),
+        ));
     }
     if catalog.is_superuser(login) || catalog.roles_of(login).contains(role) {
         return Ok(());
     }
-    Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied to set role \"{role}\"")))
+    Err(Error::user(
+        SqlState::INSUFFICIENT_PRIVILEGE,
+        format!("permission denied to set role \"{role}\""),
+    ))
 }
 
 /// Validates a `set_config` call as it is evaluated, before its statement can commit.
@@ -70,25 +78,39 @@ pub(crate) fn check(
 }
 
 /// SET name = value; `None`: DEFAULT.
-pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local: bool) -> Result<StatementOutcome> {
+pub(crate) fn set(
+    session: &mut Session,
+    name: &str,
+    value: Option<&str>,
+    local: bool,
+) -> Result<StatementOutcome> {
     let done = StatementOutcome::done(CommandTag::Plain("SET".into()));
     if let (true, Some(role)) = (name.eq_ignore_ascii_case("role"), value) {
         check_role(&session.catalog(), session.login(), role)?;
     }
     if name.eq_ignore_ascii_case(transaction_modes::READ_ONLY) {
         session.variables.set(name, value.unwrap_or("off"))?;
-        return control::set_modes(session, TransactionModes { read_only: Some(session.variables.is_on(name)), isolation: None });
+        return control::set_modes(
+            session,
+            TransactionModes { read_only: Some(session.variables.is_on(name)), isolation: None },
+        );
     }
     if name.eq_ignore_ascii_case(transaction_modes::ISOLATION) {
         session.variables.set(name, value.unwrap_or("read committed"))?;
         return control::set_modes(
             session,
-            TransactionModes { read_only: None, isolation: Some(session.isolation_in(transaction_modes::ISOLATION)) },
+            TransactionModes {
+                read_only: None,
+                isolation: Some(session.isolation_in(transaction_modes::ISOLATION)),
+            },
         );
     }
     match value {
         _ if local && !session.transaction.is_open() => {
-            return Ok(done.with_notices([Notice::warning("25P01", "SET LOCAL can only be used in transaction blocks")]));
+            return Ok(done.with_notices([Notice::warning(
+                "25P01",
+                "SET LOCAL can only be used in transaction blocks",
+            )]));
         }
         None if local => session.variables.reset_local(name)?,
         None => session.variables.reset(Some(name))?,
@@ -100,9 +122,12 @@ pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local:
 
 /// dbt-risingwave's driver sends BEGIN, which RisingWave ignores, and nothing ever commits. Its first statement sets this variable.
 pub(crate) fn opts_out_of_transactions(session: &Session, name: &str) -> bool {
-    let is_first =
-        session.transaction.status() == crate::TransactionStatus::Open && session.transaction.is_unused() && session.view.len() == 0;
-    is_first && name.eq_ignore_ascii_case("rw_implicit_flush") && session.variables.get("application_name") == Some("dbt")
+    let is_first = session.transaction.status() == crate::TransactionStatus::Open
+        && session.transaction.is_unused()
+        && session.view.len() == 0;
+    is_first
+        && name.eq_ignore_ascii_case("rw_implicit_flush")
+        && session.variables.get("application_name") == Some("dbt")
 }
 
 /// RESET name; `None`: ALL.
@@ -123,8 +148,11 @@ pub(crate) fn show(session: &mut Session, name: &str) -> Result<StatementOutcome
         return texts("SHOW", &["name", "setting", "description"], columns.into());
     }
     let value = session.variables.get(name).ok_or_else(|| {
-        Error::user(SqlState::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\""))
-            .with_hint("SHOW ALL lists the parameters.")
+        Error::user(
+            SqlState::UNDEFINED_OBJECT,
+            format!("unrecognized configuration parameter \"{name}\""),
+        )
+        .with_hint("SHOW ALL lists the parameters.")
     })?;
     texts("SHOW", &[name], vec![vec![value.to_owned()]])
 }
@@ -139,7 +167,10 @@ pub(crate) fn explain(lines: &[String], json: bool) -> Result<StatementOutcome> 
     text.extend_from_slice(b"}}]");
     let plan = json::parse(&String::from_utf8_lossy(&text))?;
     let column: ArrayRef = Arc::new(LargeBinaryArray::from_iter_values([plan]));
-    Ok(StatementOutcome::batch(CommandTag::Rows("EXPLAIN"), RecordBatch::try_new(json_plan(), vec![column])?))
+    Ok(StatementOutcome::batch(
+        CommandTag::Rows("EXPLAIN"),
+        RecordBatch::try_new(json_plan(), vec![column])?,
+    ))
 }
 
 /// Writes plan lines as JSON nodes, nested by indentation.
@@ -168,16 +199,31 @@ fn nodes(lines: &[String], out: &mut Vec<u8>) {
 }
 
 /// A result of text columns.
-pub(crate) fn texts(tag: &'static str, names: &[&str], columns: Vec<Vec<String>>) -> Result<StatementOutcome> {
-    let arrays: Vec<ArrayRef> = columns.into_iter().map(|c| Arc::new(StringArray::from(c)) as ArrayRef).collect();
-    Ok(StatementOutcome::batch(CommandTag::Rows(tag), RecordBatch::try_new(text_columns(names), arrays)?))
+pub(crate) fn texts(
+    tag: &'static str,
+    names: &[&str],
+    columns: Vec<Vec<String>>,
+) -> Result<StatementOutcome> {
+    let arrays: Vec<ArrayRef> =
+        columns.into_iter().map(|c| Arc::new(StringArray::from(c)) as ArrayRef).collect();
+    Ok(StatementOutcome::batch(
+        CommandTag::Rows(tag),
+        RecordBatch::try_new(text_columns(names), arrays)?,
+    ))
 }
 
 /// DISCARD. ALL resets the whole session.
-pub(crate) async fn discard(session: &mut Session, what: DiscardTarget, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn discard(
+    session: &mut Session,
+    what: DiscardTarget,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     if what == DiscardTarget::All {
         if session.transaction.is_open() && !session.transaction.is_implicit() {
-            return Err(Error::user(SqlState::ACTIVE_TRANSACTION, "DISCARD ALL cannot run inside a transaction block"));
+            return Err(Error::user(
+                SqlState::ACTIVE_TRANSACTION,
+                "DISCARD ALL cannot run inside a transaction block",
+            ));
         }
         session.variables.reset(Some("role"))?;
         session.variables.reset(None)?;
@@ -192,7 +238,9 @@ pub(crate) async fn discard(session: &mut Session, what: DiscardTarget, cancel: 
     }
     if what != DiscardTarget::Sequences {
         let coordinator = session.frontend.coordinator().clone();
-        cancel.race(temporary::drop_schema(coordinator.as_ref(), &session.stored_temporary())).await?;
+        cancel
+            .race(temporary::drop_schema(coordinator.as_ref(), &session.stored_temporary()))
+            .await?;
     }
     let tag = match what {
         DiscardTarget::All => "DISCARD ALL",

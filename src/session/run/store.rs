@@ -14,7 +14,9 @@ pub(crate) async fn verify(session: &Session, cancel: &CancelToken) -> Result<Co
         "verified {} objects of {} bytes with {} rows; {} other objects are not committed or wait to be deleted",
         found.files, found.bytes, found.rows, found.unnamed
     );
-    let table = |p: &eddyline_store::verify::CorruptObject| p.table.map(|t| t.to_string()).unwrap_or_default();
+    let table = |p: &eddyline_store::verify::CorruptObject| {
+        p.table.map(|t| t.to_string()).unwrap_or_default()
+    };
     let columns = vec![
         found.problems.iter().map(|p| p.object.clone()).collect(),
         found.problems.iter().map(table).collect(),
@@ -38,10 +40,23 @@ pub(crate) async fn compact(session: &Session, cancel: &CancelToken) -> Result<(
 }
 
 /// Backs up the committed state.
-pub(crate) async fn back_up(session: &Session, name: Option<&str>, cancel: &CancelToken) -> Result<CommandOutput> {
-    let name = name.map_or_else(|| chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string(), str::to_owned);
-    let (store, coordinator) = (session.frontend.serving().store().clone(), session.frontend.coordinator().clone());
+pub(crate) async fn back_up(
+    session: &Session,
+    name: Option<&str>,
+    cancel: &CancelToken,
+) -> Result<CommandOutput> {
+    let name =
+        name.map_or_else(|| chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string(), str::to_owned);
+    let (store, coordinator) =
+        (session.frontend.serving().store().clone(), session.frontend.coordinator().clone());
     crate::write::request::settle_asynchronous(&session.frontend, |_| true, cancel).await?;
     let made = cancel.race(store.back_up(&name, || coordinator.backup())).await?;
-    Ok(CommandOutput { notices: Vec::new(), columns: vec![vec![name], vec![made.objects.len().to_string()], vec![made.bytes.to_string()]] })
+    Ok(CommandOutput {
+        notices: Vec::new(),
+        columns: vec![
+            vec![name],
+            vec![made.objects.len().to_string()],
+            vec![made.bytes.to_string()],
+        ],
+    })
 }

@@ -57,11 +57,14 @@ impl FeedRowLayout {
     /// The rows for a feed event, if any.
     fn rows(&self, news: &FeedEvent, position: Epoch) -> Result<Option<RecordBatch>> {
         match news {
-            FeedEvent::Rows(rows) => self.batch(position, &vec![change::PUT; rows.num_rows()], rows.columns().to_vec(), true).map(Some),
+            FeedEvent::Rows(rows) => self
+                .batch(position, &vec![change::PUT; rows.num_rows()], rows.columns().to_vec(), true)
+                .map(Some),
             FeedEvent::Changes(part) if part.epoch > self.upto => Ok(None),
             FeedEvent::Changes(part) if part.kinds.is_empty() && !self.has_progress => Ok(None),
             FeedEvent::Changes(part) => {
-                let rows = self.batch(part.epoch, &part.kinds, self.declared_columns(part)?, false)?;
+                let rows =
+                    self.batch(part.epoch, &part.kinds, self.declared_columns(part)?, false)?;
                 Ok(Some(if self.has_progress && part.is_last {
                     concat_batches(&self.output, [&rows, &self.progress(part.epoch)?])?
                 } else {
@@ -69,7 +72,9 @@ impl FeedRowLayout {
                 }))
             }
             FeedEvent::SnapshotEnd if self.has_progress => self.progress(position).map(Some),
-            FeedEvent::Progress if self.has_progress => self.progress(position.min(self.upto)).map(Some),
+            FeedEvent::Progress if self.has_progress => {
+                self.progress(position.min(self.upto)).map(Some)
+            }
             FeedEvent::SnapshotEnd | FeedEvent::Progress => Ok(None),
         }
     }
@@ -80,8 +85,13 @@ impl FeedRowLayout {
         let fields = self.columns.iter().zip(&self.output.fields()[first..]);
         let columns = fields.map(|(number, field)| {
             // A replacement has other column numbers, and may have wider integers.
-            let by_number = || part.columns.iter().position(|c| c == number).map(|at| part.rows.column(at));
-            match if part.relation == self.relation { by_number() } else { part.rows.column_by_name(field.name()) } {
+            let by_number =
+                || part.columns.iter().position(|c| c == number).map(|at| part.rows.column(at));
+            match if part.relation == self.relation {
+                by_number()
+            } else {
+                part.rows.column_by_name(field.name())
+            } {
                 Some(values) => eddyline_expr::assignment::assign(values, field.data_type()),
                 None => Ok(new_null_array(field.data_type(), part.kinds.len())),
             }
@@ -89,19 +99,32 @@ impl FeedRowLayout {
         columns.collect()
     }
 
-    fn batch(&self, epoch: Epoch, kinds: &[i16], mut columns: Vec<ArrayRef>, is_snapshot: bool) -> Result<RecordBatch> {
+    fn batch(
+        &self,
+        epoch: Epoch,
+        kinds: &[i16],
+        mut columns: Vec<ArrayRef>,
+        is_snapshot: bool,
+    ) -> Result<RecordBatch> {
         let count = kinds.len();
         let number = |value: i64| Arc::new(Int64Array::from(vec![value; count])) as ArrayRef;
         if self.has_op {
-            columns.push(Arc::new(kinds.iter().map(|kind| Some(op(*kind))).collect::<StringArray>()));
-            let time = if is_snapshot { Arc::new(Int64Array::new_null(count)) } else { number(epoch.millis() as i64) };
+            columns
+                .push(Arc::new(kinds.iter().map(|kind| Some(op(*kind))).collect::<StringArray>()));
+            let time = if is_snapshot {
+                Arc::new(Int64Array::new_null(count))
+            } else {
+                number(epoch.millis() as i64)
+            };
             columns.push(time);
         } else {
             let mut own = vec![number(epoch.0 as i64)];
             if self.has_progress {
                 own.push(Arc::new(BooleanArray::from(vec![false; count])));
             }
-            own.push(Arc::new(Int64Array::from_iter_values(kinds.iter().map(|kind| if *kind > 0 { 1 } else { -1 }))));
+            own.push(Arc::new(Int64Array::from_iter_values(
+                kinds.iter().map(|kind| if *kind > 0 { 1 } else { -1 }),
+            )));
             columns.splice(0..0, own);
         }
         Ok(RecordBatch::try_new(self.output.clone(), columns)?)
@@ -109,8 +132,12 @@ impl FeedRowLayout {
 
     /// A progress row: all changes up to the epoch were delivered.
     fn progress(&self, epoch: Epoch) -> Result<RecordBatch> {
-        let own: [ArrayRef; 2] = [Arc::new(Int64Array::from(vec![epoch.0 as i64])), Arc::new(BooleanArray::from(vec![true]))];
-        let others = self.output.fields()[own.len()..].iter().map(|f| new_null_array(f.data_type(), 1));
+        let own: [ArrayRef; 2] = [
+            Arc::new(Int64Array::from(vec![epoch.0 as i64])),
+            Arc::new(BooleanArray::from(vec![true])),
+        ];
+        let others =
+            self.output.fields()[own.len()..].iter().map(|f| new_null_array(f.data_type(), 1));
         Ok(RecordBatch::try_new(self.output.clone(), own.into_iter().chain(others).collect())?)
     }
 }
@@ -125,7 +152,11 @@ fn op(kind: i16) -> &'static str {
 }
 
 /// SUBSCRIBE, and DECLARE of a cursor over changes.
-pub(crate) async fn follow(session: &mut Session, follow: &SubscribeStatement, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn follow(
+    session: &mut Session,
+    follow: &SubscribeStatement,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     if let FeedDestination::Cursor(name) = &follow.to {
         cursor::check_new(session, name)?;
     }
@@ -134,9 +165,12 @@ pub(crate) async fn follow(session: &mut Session, follow: &SubscribeStatement, c
         session.frontend.coordinator().catch_up().await;
     }
     let catalog = session.frontend.catalog();
-    let relation =
-        catalog.relations.get(&follow.relation).ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped"))?;
-    let subscription = follow.subscription.and_then(|id| catalog.relations.get(&id)?.subscription.as_ref());
+    let relation = catalog
+        .relations
+        .get(&follow.relation)
+        .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped"))?;
+    let subscription =
+        follow.subscription.and_then(|id| catalog.relations.get(&id)?.subscription.as_ref());
     let named = follow.subscription.zip(match (&follow.to, follow.begin) {
         (FeedDestination::Cursor(name), FeedBegin::Last) => Some(name),
         _ => None,
@@ -154,8 +188,16 @@ pub(crate) async fn follow(session: &mut Session, follow: &SubscribeStatement, c
         FeedBegin::Timestamp(millis) => {
             let after = Epoch(Epoch::from_millis(millis.min(u64::MAX >> 17) + 1).0 - 1);
             // Epochs may be ahead of the clock: a later moment is accepted if it is committed.
-            let newest = session.frontend.serving().pin(&[relation.id], ReadFreshness::Committed)?.epoch(relation.id)?;
-            if millis <= clock::unix_millis().max(newest.millis()) { FeedStart::Moment { after, start } } else { FeedStart::After(after) }
+            let newest = session
+                .frontend
+                .serving()
+                .pin(&[relation.id], ReadFreshness::Committed)?
+                .epoch(relation.id)?;
+            if millis <= clock::unix_millis().max(newest.millis()) {
+                FeedStart::Moment { after, start }
+            } else {
+                FeedStart::After(after)
+            }
         }
         FeedBegin::Last => known.map_or(FeedStart::Now, FeedStart::Stored),
     };
@@ -178,13 +220,21 @@ pub(crate) async fn follow(session: &mut Session, follow: &SubscribeStatement, c
             cancel.race(cursor.acknowledge(session)).await?;
             session.feeds.insert(name.clone(), cursor);
             return Ok(StatementOutcome::done(CommandTag::Plain(
-                if follow.subscription.is_some() { "DECLARE_SUBSCRIPTION_CURSOR" } else { "DECLARE CURSOR" }.into(),
+                if follow.subscription.is_some() {
+                    "DECLARE_SUBSCRIPTION_CURSOR"
+                } else {
+                    "DECLARE CURSOR"
+                }
+                .into(),
             )));
         }
     };
-    let outcome = StatementOutcome::rows(tag, shape.output.clone(), rows(feed, shape, cancel.clone()));
+    let outcome =
+        StatementOutcome::rows(tag, shape.output.clone(), rows(feed, shape, cancel.clone()));
     Ok(match &follow.to {
-        FeedDestination::Copy(options) => StatementOutcome { copy_out: Some(options.clone()), ..outcome },
+        FeedDestination::Copy(options) => {
+            StatementOutcome { copy_out: Some(options.clone()), ..outcome }
+        }
         _ => outcome,
     })
 }
@@ -246,10 +296,16 @@ impl FeedCursor {
 
     /// Stores the position after the rows that were fetched.
     async fn acknowledge(&mut self, session: &Session) -> Result<()> {
-        let Some((relation, cursor)) = self.stored.clone().filter(|_| self.acknowledged != Some(self.fetched)) else { return Ok(()) };
+        let Some((relation, cursor)) =
+            self.stored.clone().filter(|_| self.acknowledged != Some(self.fetched))
+        else {
+            return Ok(());
+        };
         if !session.frontend.catalog().relations.contains_key(&relation) {
             // The subscription was dropped or rebuilt, and takes no more positions.
-            self.failure.get_or_insert_with(|| Error::user(SqlState::UNDEFINED_TABLE, "the subscription was dropped or rebuilt"));
+            self.failure.get_or_insert_with(|| {
+                Error::user(SqlState::UNDEFINED_TABLE, "the subscription was dropped or rebuilt")
+            });
             return Ok(());
         }
         let FeedPosition { epoch, rows } = self.fetched;
@@ -264,7 +320,12 @@ impl FeedCursor {
     }
 
     /// Buffers up to `most` rows: those already committed, or the first to arrive within `wait`. Cancel-safe.
-    async fn fill(&mut self, most: usize, wait: Option<Duration>, mut memory: MemoryCharge) -> Result<()> {
+    async fn fill(
+        &mut self,
+        most: usize,
+        wait: Option<Duration>,
+        mut memory: MemoryCharge,
+    ) -> Result<()> {
         let mut count: usize = self.buffer.iter().map(|buffered| buffered.rows.num_rows()).sum();
         if let Some(failure) = &self.failure {
             return if count > 0 { Ok(()) } else { Err(failure.clone()) };
@@ -275,7 +336,9 @@ impl FeedCursor {
         while count < most && !self.feed.get_mut().has_delivered(self.shape.upto) {
             memory.resize(bytes)?;
             let limit = match wait {
-                _ if !self.feed.get_mut().has_delivered(newest) => wait.map(|wait| wait.max(BACKLOG_WAIT)),
+                _ if !self.feed.get_mut().has_delivered(newest) => {
+                    wait.map(|wait| wait.max(BACKLOG_WAIT))
+                }
                 Some(wait) if count == 0 => Some(wait),
                 _ => break,
             };
@@ -300,11 +363,19 @@ impl FeedCursor {
 
     async fn read(&mut self) -> Result<BufferedChanges> {
         let feed = self.feed.get_mut();
-        let rows = feed.next_up_to(self.shape.upto).await.and_then(|news| self.shape.rows(&news, feed.position()));
+        let rows = feed
+            .next_up_to(self.shape.upto)
+            .await
+            .and_then(|news| self.shape.rows(&news, feed.position()));
         // The feed resumes after an outage.
-        let rows = rows.inspect_err(|error| self.failure = (error.kind() != ErrorKind::Unavailable).then(|| error.clone()))?;
+        let rows = rows.inspect_err(|error| {
+            self.failure = (error.kind() != ErrorKind::Unavailable).then(|| error.clone())
+        })?;
         let rows = rows.unwrap_or_else(|| RecordBatch::new_empty(self.shape.output.clone()));
-        Ok(BufferedChanges { rows, completes: Some(feed.position()).filter(|position| feed.has_delivered(*position)) })
+        Ok(BufferedChanges {
+            rows,
+            completes: Some(feed.position()).filter(|position| feed.has_delivered(*position)),
+        })
     }
 
     /// Removes up to so many rows from the buffer.
@@ -321,7 +392,10 @@ impl FeedCursor {
             let Some(BufferedChanges { rows, completes }) = self.buffer.pop_front() else { break };
             self.fetched.rows += count as u64;
             if count < rows.num_rows() {
-                self.buffer.push_front(BufferedChanges { rows: rows.slice(count, rows.num_rows() - count), completes });
+                self.buffer.push_front(BufferedChanges {
+                    rows: rows.slice(count, rows.num_rows() - count),
+                    completes,
+                });
                 break;
             }
             self.fetched = completes.map_or(self.fetched, FeedPosition::after);
@@ -339,10 +413,14 @@ pub(crate) async fn fetch(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     let FetchDirection::Forward(count) = motion else {
-        return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "cursor can only scan forward"));
+        return Err(Error::user(
+            SqlState::NOT_IN_PREREQUISITE_STATE,
+            "cursor can only scan forward",
+        ));
     };
     // Removing it temporarily is safe: a session runs one statement at a time.
-    let mut cursor = session.feeds.remove(name).ok_or_else(|| Error::internal("the cursor is gone"))?;
+    let mut cursor =
+        session.feeds.remove(name).ok_or_else(|| Error::internal("the cursor is gone"))?;
     let most = count.map_or(usize::MAX, |count| usize::try_from(count).unwrap_or(usize::MAX));
     let filled = cancel.race(async {
         cursor.acknowledge(session).await?;
@@ -356,7 +434,12 @@ pub(crate) async fn fetch(
 
 /// CLOSE: acknowledges the fetched rows.
 pub(crate) async fn close(session: &mut Session, name: Option<&str>) -> Result<()> {
-    let closed: Vec<String> = session.feeds.keys().filter(|known| name.is_none_or(|name| name == *known)).cloned().collect();
+    let closed: Vec<String> = session
+        .feeds
+        .keys()
+        .filter(|known| name.is_none_or(|name| name == *known))
+        .cloned()
+        .collect();
     for name in closed {
         if let Some(mut cursor) = session.feeds.remove(&name) {
             cursor.acknowledge(session).await?;

@@ -26,7 +26,9 @@ pub(super) async fn with_embeddings(
         match cancel.race(endpoint.call(&[texts])).await? {
             CallOutcome::Results(vectors) => parameters.push(vectors),
             CallOutcome::Metered { result, .. } => parameters.push(result?),
-            CallOutcome::Rejected(error) | CallOutcome::Failed(error) | CallOutcome::RetryAfter(_, error) => return Err(error),
+            CallOutcome::Rejected(error)
+            | CallOutcome::Failed(error)
+            | CallOutcome::RetryAfter(_, error) => return Err(error),
         }
     }
     Ok(parameters)
@@ -37,7 +39,13 @@ pub(super) fn search(session: &Session, plan: &DirectPlan) -> Option<VectorSearc
     if !plan.uses_vector_index || !session.variables.is_on("enable_indexscan") {
         return None;
     }
-    let number = |name: &str| session.variables.get(name).and_then(|value| value.parse().ok()).filter(|number| *number > 0);
+    let number = |name: &str| {
+        session
+            .variables
+            .get(name)
+            .and_then(|value| value.parse().ok())
+            .filter(|number| *number > 0)
+    };
     Some(VectorSearch {
         replicas: session.frontend.serving().replicas().clone(),
         ef: number("batch_hnsw_ef_search").or(number("hnsw.ef_search"))?,

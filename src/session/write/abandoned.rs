@@ -37,12 +37,22 @@ impl AbandonedCommit {
         spawn::task("locks of a write", async move {
             let _advisory = advisory;
             let mut ended = std::pin::pin!(async {
-                while self.wait(&frontend).await.is_err_and(|error| error.kind() == ErrorKind::Cancelled) {
+                while self
+                    .wait(&frontend)
+                    .await
+                    .is_err_and(|error| error.kind() == ErrorKind::Cancelled)
+                {
                     clock::sleep(RETRY_INTERVAL).await;
                 }
             });
             if let (AbandonedCommit::Rows { started, .. }, Some(held)) = (self, &mut local) {
-                if clock::timeout(frontend.limits().commit_timeout.saturating_sub(started.elapsed()), &mut ended).await.is_some() {
+                if clock::timeout(
+                    frontend.limits().commit_timeout.saturating_sub(started.elapsed()),
+                    &mut ended,
+                )
+                .await
+                .is_some()
+                {
                     return;
                 }
                 held.mark_stuck();

@@ -25,11 +25,16 @@ use std::sync::Arc;
 
 /// The size from which a statement's rows come in parts; `None` while a node of an earlier release could not commit them.
 pub(crate) fn part_bytes(session: &Session) -> Option<usize> {
-    (session.frontend.catalog().codec >= ONLINE_CHANGES).then(|| session.frontend.serving().store().spill_bytes())
+    (session.frontend.catalog().codec >= ONLINE_CHANGES)
+        .then(|| session.frontend.serving().store().spill_bytes())
 }
 
 /// Adds locked changes to the open transaction's temporary files, without a check.
-pub(super) async fn spill(session: &mut Session, table: &Arc<Relation>, changes: &DmlChanges) -> Result<()> {
+pub(super) async fn spill(
+    session: &mut Session,
+    table: &Arc<Relation>,
+    changes: &DmlChanges,
+) -> Result<()> {
     let desc = query::latest(session, &[])?.relation(table.id)?.1;
     session.transaction.spill(session.frontend.serving().store(), table, &desc, changes).await
 }
@@ -75,14 +80,24 @@ impl<'a> BulkWrite<'a> {
     ) -> Result<Self> {
         lock(session, table, false, cancel).await?;
         let table = statement::current(&session.view.stored(), table)?;
-        let reads_rows =
-            !session.overwrites(&table) || session.view.stored().has_constraints(&table) || session.transaction.snapshot.is_some();
+        let reads_rows = !session.overwrites(&table)
+            || session.view.stored().has_constraints(&table)
+            || session.transaction.snapshot.is_some();
         if !is_plain_insert || reads_rows && table.has_primary_key() {
             lock(session, &table, true, cancel).await?;
         }
         let constraints = ConstraintEnforcer::in_parts(session, cancel);
         let sorter = || RowSorter::new(session.frontend.serving().store());
-        Ok(BulkWrite { table, checks, constraints, moved: sorter(), arbiter_values: sorter(), returned: None, affected: 0, cancel })
+        Ok(BulkWrite {
+            table,
+            checks,
+            constraints,
+            moved: sorter(),
+            arbiter_values: sorter(),
+            returned: None,
+            affected: 0,
+            cancel,
+        })
     }
 
     /// Writes all parts of a statement's query.
@@ -99,10 +114,12 @@ impl<'a> BulkWrite<'a> {
                 let DmlExecution { parameters, returning, .. } = *request;
                 let on_conflict = statement::on_conflict(clause, &arbiters);
                 let plain = statement::insertion(session, &self.table, &parts.rows, self.cancel);
-                self.insert(session, InsertRequest { on_conflict, parameters, returning, ..plain }).await?;
+                self.insert(session, InsertRequest { on_conflict, parameters, returning, ..plain })
+                    .await?;
             } else {
                 let done = compute_part(self.table.clone(), request, parts.rows.clone()).await?;
-                self.add(session, done, request.kind, self.affected == 0 && !parts.has_more()).await?;
+                self.add(session, done, request.kind, self.affected == 0 && !parts.has_more())
+                    .await?;
             }
             if !parts.has_more() {
                 return self.finish(session).await;
@@ -112,14 +129,22 @@ impl<'a> BulkWrite<'a> {
     }
 
     /// Writes one part of an INSERT or COPY.
-    pub async fn insert(&mut self, session: &mut Session, insertion: InsertRequest<'_>) -> Result<()> {
-        for spec in insertion.on_conflict.iter().filter(|on| on.update.is_some()).flat_map(|on| on.arbiters) {
+    pub async fn insert(
+        &mut self,
+        session: &mut Session,
+        insertion: InsertRequest<'_>,
+    ) -> Result<()> {
+        for spec in
+            insertion.on_conflict.iter().filter(|on| on.update.is_some()).flat_map(|on| on.arbiters)
+        {
             let values = spec.values(&with_row_id(&self.table, insertion.rows)?)?;
             self.arbiter_values.add(&values.bytes, &values.rows()?).await?;
         }
         let mut held = locks::none(session);
         let done = if insertion.on_conflict.is_none() {
-            self.cancel.race(conflict::resolve(&query::latest(session, &[self.table.id])?, insertion)).await?
+            self.cancel
+                .race(conflict::resolve(&query::latest(session, &[self.table.id])?, insertion))
+                .await?
         } else {
             Box::pin(statement::resolve(session, &self.table, insertion, &mut held)).await?
         };
@@ -128,11 +153,21 @@ impl<'a> BulkWrite<'a> {
     }
 
     /// `is_whole`: the statement has no other part.
-    async fn add(&mut self, session: &mut Session, done: DmlRows, kind: DmlKind, is_whole: bool) -> Result<()> {
+    async fn add(
+        &mut self,
+        session: &mut Session,
+        done: DmlRows,
+        kind: DmlKind,
+        is_whole: bool,
+    ) -> Result<()> {
         let DmlRows { mut changes, affected, returning } = done;
         if let Some(rows) = returning {
-            let keys = BinaryArray::from_iter_values((self.affected..self.affected + rows.num_rows() as u64).map(u64::to_be_bytes));
-            let returned = self.returned.get_or_insert_with(|| SpilledRows::new(session.frontend.serving().store(), None, rows.schema()));
+            let keys = BinaryArray::from_iter_values(
+                (self.affected..self.affected + rows.num_rows() as u64).map(u64::to_be_bytes),
+            );
+            let returned = self.returned.get_or_insert_with(|| {
+                SpilledRows::new(session.frontend.serving().store(), None, rows.schema())
+            });
             returned.add(vec![KeyedRows { keys, rows, are_tombstones: false }]).await?;
         }
         self.affected += affected;
@@ -149,13 +184,21 @@ impl<'a> BulkWrite<'a> {
             self.constraints.observe(session, &self.table, &changes).await?;
         }
         let point = query::latest(session, &[])?;
-        if kind == DmlKind::Update && !removed_keys(&point.relation(self.table.id)?.1, &changes)?.is_empty() {
+        if kind == DmlKind::Update
+            && !removed_keys(&point.relation(self.table.id)?.1, &changes)?.is_empty()
+        {
             for new in changes.changes.split_off(changes.changes.len() / 2) {
-                self.moved.add(&table_keys(&point, self.table.id, new.batch())?, new.batch()).await?;
+                self.moved
+                    .add(&table_keys(&point, self.table.id, new.batch())?, new.batch())
+                    .await?;
             }
         }
         drop(point);
-        if is_whole { constraints::collect(session, &self.table, &changes).await } else { spill(session, &self.table, &changes).await }?;
+        if is_whole {
+            constraints::collect(session, &self.table, &changes).await
+        } else {
+            spill(session, &self.table, &changes).await
+        }?;
         self.constraints.end_part(session).await
     }
 
@@ -168,16 +211,23 @@ impl<'a> BulkWrite<'a> {
         self.write_moved(session).await?;
         lock(session, &self.table, self.table.has_primary_key(), self.cancel).await?;
         self.constraints.finish(session).await?;
-        let returned = futures::stream::iter(self.returned.map(|rows| rows.read_since(Epoch::ZERO))).flatten();
-        Ok(BulkOutcome { affected: self.affected, returned: returned.map_ok(|batch| batch.rows).boxed() })
+        let returned =
+            futures::stream::iter(self.returned.map(|rows| rows.read_since(Epoch::ZERO))).flatten();
+        Ok(BulkOutcome {
+            affected: self.affected,
+            returned: returned.map_ok(|batch| batch.rows).boxed(),
+        })
     }
 
     async fn write_moved(&mut self, session: &mut Session) -> Result<()> {
-        let others = RelationReader::new(&query::latest(session, &[self.table.id])?, self.table.id)?;
+        let others =
+            RelationReader::new(&query::latest(session, &[self.table.id])?, self.table.id)?;
         let mut sorted = self.moved.sorted().await?;
         let mut part = DmlChanges::default();
         let mut bytes = 0;
-        while let Some(SortedRows { keys, rows, repeated }) = self.cancel.race(sorted.try_next()).await? {
+        while let Some(SortedRows { keys, rows, repeated }) =
+            self.cancel.race(sorted.try_next()).await?
+        {
             if let Some(row) = repeated.or(others.get(&keys, &[]).await?.0.pop()) {
                 return Err(duplicate_key(&self.table, &rows.project(&self.table.key)?, row));
             }
@@ -188,13 +238,29 @@ impl<'a> BulkWrite<'a> {
                 bytes = 0;
             }
         }
-        if part.is_empty() { Ok(()) } else { constraints::collect(session, &self.table, &part).await }
+        if part.is_empty() {
+            Ok(())
+        } else {
+            constraints::collect(session, &self.table, &part).await
+        }
     }
 }
 
-async fn lock(session: &mut Session, table: &Relation, all_rows: bool, cancel: &CancelToken) -> Result<()> {
+async fn lock(
+    session: &mut Session,
+    table: &Relation,
+    all_rows: bool,
+    cancel: &CancelToken,
+) -> Result<()> {
     let mut held = locks::none(session);
-    locks::rows(session, &mut held, table.id, (!all_rows).then(|| BinaryArray::new_null(0)).as_ref(), cancel).await?;
+    locks::rows(
+        session,
+        &mut held,
+        table.id,
+        (!all_rows).then(|| BinaryArray::new_null(0)).as_ref(),
+        cancel,
+    )
+    .await?;
     session.transaction.keep(held);
     Ok(())
 }

@@ -43,8 +43,18 @@ pub(super) enum ConstraintCheckKind {
 }
 
 impl ConstraintCheck {
-    pub fn new(name: &str, deferral: Deferral, kind: ConstraintCheckKind, values: EncodedKeyValues) -> Arc<Self> {
-        Arc::new(ConstraintCheck { name: name.to_owned(), deferral, kind, values: CheckedValues::Memory(values) })
+    pub fn new(
+        name: &str,
+        deferral: Deferral,
+        kind: ConstraintCheckKind,
+        values: EncodedKeyValues,
+    ) -> Arc<Self> {
+        Arc::new(ConstraintCheck {
+            name: name.to_owned(),
+            deferral,
+            kind,
+            values: CheckedValues::Memory(values),
+        })
     }
 
     fn is_of_same_constraint(&self, other: &Self) -> bool {
@@ -55,7 +65,8 @@ impl ConstraintCheck {
     pub fn tables(&self) -> [ObjectId; 2] {
         match &self.kind {
             ConstraintCheckKind::Unique(spec) => [spec.table; 2],
-            ConstraintCheckKind::Referencing(reference) | ConstraintCheckKind::Referenced(reference) => {
+            ConstraintCheckKind::Referencing(reference)
+            | ConstraintCheckKind::Referenced(reference) => {
                 [reference.child.id, reference.parent.id]
             }
         }
@@ -64,7 +75,8 @@ impl ConstraintCheck {
     pub async fn run(&self, session: &Session) -> Result<()> {
         let point = query::latest(session, &self.tables())?;
         // The table whose key values a violation shows.
-        let shown = self.tables()[usize::from(matches!(self.kind, ConstraintCheckKind::Referenced(_)))];
+        let shown =
+            self.tables()[usize::from(matches!(self.kind, ConstraintCheckKind::Referenced(_)))];
         let checked = match &self.values {
             CheckedValues::Memory(values) => self.check(&point, values).await,
             CheckedValues::Spilled(values) => Box::pin(self.check_spilled(&point, values)).await,
@@ -74,15 +86,23 @@ impl ConstraintCheck {
 
     async fn check(&self, point: &ReadPoint, values: &EncodedKeyValues) -> Result<()> {
         match &self.kind {
-            ConstraintCheckKind::Unique(spec) => check_unique(point, spec, &self.name, values).await,
-            ConstraintCheckKind::Referencing(reference) => reference.refuse_missing(&reference.orphans(point, values).await?),
-            ConstraintCheckKind::Referenced(reference) => reference.refuse_referenced(&reference.orphans(point, values).await?),
+            ConstraintCheckKind::Unique(spec) => {
+                check_unique(point, spec, &self.name, values).await
+            }
+            ConstraintCheckKind::Referencing(reference) => {
+                reference.refuse_missing(&reference.orphans(point, values).await?)
+            }
+            ConstraintCheckKind::Referenced(reference) => {
+                reference.refuse_referenced(&reference.orphans(point, values).await?)
+            }
         }
     }
 
     async fn check_spilled(&self, point: &ReadPoint, values: &SpilledRows) -> Result<()> {
         let max_values = match &self.kind {
-            ConstraintCheckKind::Unique(spec) => return check_all_unique(values.store(), point, spec, &self.name).await,
+            ConstraintCheckKind::Unique(spec) => {
+                return check_all_unique(values.store(), point, spec, &self.name).await;
+            }
             ConstraintCheckKind::Referencing(_) => LOOKUP_VALUES,
             // Each check may scan the child.
             ConstraintCheckKind::Referenced(_) => usize::MAX,
@@ -91,10 +111,14 @@ impl ConstraintCheck {
         loop {
             let mut part: Vec<EncodedKeyValues> = Vec::new();
             while part.iter().map(|values| values.bytes.len()).sum::<usize>() < max_values
-                && part.iter().map(EncodedKeyValues::memory_bytes).sum::<usize>() < values.store().spill_bytes()
+                && part.iter().map(EncodedKeyValues::memory_bytes).sum::<usize>()
+                    < values.store().spill_bytes()
                 && let Some(batch) = batches.try_next().await?
             {
-                part.push(EncodedKeyValues { columns: batch.rows.columns().to_vec(), bytes: batch.keys });
+                part.push(EncodedKeyValues {
+                    columns: batch.rows.columns().to_vec(),
+                    bytes: batch.keys,
+                });
             }
             if part.is_empty() {
                 return Ok(());
@@ -133,17 +157,27 @@ impl PendingChecks {
                 groups.push((Arc::unwrap_or_clone(check), Vec::new()));
                 continue;
             };
-            let rows = KeyedRows { keys: values.bytes.clone(), rows: values.rows()?, are_tombstones: false };
+            let rows = KeyedRows {
+                keys: values.bytes.clone(),
+                rows: values.rows()?,
+                are_tombstones: false,
+            };
             match groups.iter_mut().find(|(first, _)| first.is_of_same_constraint(&check)) {
                 Some((_, all)) => all.push(rows),
                 None => {
-                    let values = CheckedValues::Spilled(SpilledRows::new(store, None, rows.rows.schema()));
-                    groups.push((ConstraintCheck { values, ..Arc::unwrap_or_clone(check) }, vec![rows]));
+                    let values =
+                        CheckedValues::Spilled(SpilledRows::new(store, None, rows.rows.schema()));
+                    groups.push((
+                        ConstraintCheck { values, ..Arc::unwrap_or_clone(check) },
+                        vec![rows],
+                    ));
                 }
             }
         }
         for (mut check, rows) in groups {
-            if let (CheckedValues::Spilled(values), false) = (&mut check.values, matches!(check.kind, ConstraintCheckKind::Unique(_))) {
+            if let (CheckedValues::Spilled(values), false) =
+                (&mut check.values, matches!(check.kind, ConstraintCheckKind::Unique(_)))
+            {
                 values.add(rows).await?;
             }
             self.checks.push(Arc::new(check));
@@ -155,7 +189,11 @@ impl PendingChecks {
 /// As in PostgreSQL, a violation shows the values of a table's row only to a user with SELECT on that table.
 pub(super) fn without_values(session: &Session, table: ObjectId, error: Error) -> Error {
     if !error.sqlstate().0.starts_with("23")
-        || session.view.stored().has_privilege(session.user(), Privilege::Select, &PrivilegeObject::Relation(table))
+        || session.view.stored().has_privilege(
+            session.user(),
+            Privilege::Select,
+            &PrivilegeObject::Relation(table),
+        )
     {
         return error;
     }

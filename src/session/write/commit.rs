@@ -1,6 +1,8 @@
 //! The end of a transaction: its last checks, its commit request, and the cleanup.
 
-use super::request::{ChangesByTable, CommitLevel, CommitRequest, settle_asynchronous, within_commit_timeout};
+use super::request::{
+    ChangesByTable, CommitLevel, CommitRequest, settle_asynchronous, within_commit_timeout,
+};
 use super::{constraints, isolation};
 use crate::ddl::staging;
 use crate::outcome::Notice;
@@ -15,7 +17,11 @@ use std::collections::BTreeMap;
 
 /// Fails where a test has asked for it.
 pub(crate) fn fail_point(step: &str) -> Result<()> {
-    if failpoint::hit_labelled("transaction.step", step) { Err(Error::unavailable(format!("fail point before {step}"))) } else { Ok(()) }
+    if failpoint::hit_labelled("transaction.step", step) {
+        Err(Error::unavailable(format!("fail point before {step}")))
+    } else {
+        Ok(())
+    }
 }
 
 /// The result of ending a transaction.
@@ -48,11 +54,15 @@ pub(crate) async fn end_autocommit<T>(
 }
 
 /// Ends the block, if one is open: commits it unless it has failed. After an error it is rolled back, or its outcome is unknown.
-pub(crate) async fn end_block(session: &mut Session, cancel: &CancelToken) -> Result<TransactionEnd> {
+pub(crate) async fn end_block(
+    session: &mut Session,
+    cancel: &CancelToken,
+) -> Result<TransactionEnd> {
     let has_failed = session.transaction.has_failed();
     let prepared = if has_failed { Ok(()) } else { prepare(session, cancel).await };
     let (before, draft) = (session.frontend.catalog(), session.view.stored());
-    let (transaction, changes) = (std::mem::take(&mut session.transaction), session.view.truncate(0));
+    let (transaction, changes) =
+        (std::mem::take(&mut session.transaction), session.view.truncate(0));
     let (staged, has_ddl) = (transaction.staging, !changes.is_empty());
     let supersedes = changes.iter().any(|change| matches!(change, CatalogChange::Supersede { .. }));
     let committed = match prepared {
@@ -67,7 +77,15 @@ pub(crate) async fn end_block(session: &mut Session, cancel: &CancelToken) -> Re
     session.cursors.retain(|_, cursor| cursor.is_held());
     let mut notices = session.control.end_transaction(is_committed).await;
     if has_ddl || staged.is_some() {
-        notices.extend(Box::pin(staging::clean_up(&session.frontend, &before, staged, supersedes && is_committed)).await);
+        notices.extend(
+            Box::pin(staging::clean_up(
+                &session.frontend,
+                &before,
+                staged,
+                supersedes && is_committed,
+            ))
+            .await,
+        );
     }
     committed.map(|epoch| TransactionEnd { epoch, notices })
 }
@@ -91,20 +109,46 @@ async fn prepare(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     let (catalog, transaction) = (session.view.stored(), &session.transaction);
     let is_written = |table: ObjectId| transaction.changes().of(table).is_some();
     let was_checked = |table: ObjectId| {
-        let parents = catalog.relations.get(&table).into_iter().flat_map(|child| &child.rules.foreign_keys).map(|key| key.parent);
-        transaction.exclusive.contains(&table) || parents.chain(catalog.referencing(table).map(|(child, _)| child.id)).any(is_written)
+        let parents = catalog
+            .relations
+            .get(&table)
+            .into_iter()
+            .flat_map(|child| &child.rules.foreign_keys)
+            .map(|key| key.parent);
+        transaction.exclusive.contains(&table)
+            || parents.chain(catalog.referencing(table).map(|(child, _)| child.id)).any(is_written)
     };
     // Constraints and DDL must hold after a crash too.
-    settle_asynchronous(&session.frontend, |table| !is_written(table) && was_checked(table), cancel).await?;
+    settle_asynchronous(
+        &session.frontend,
+        |table| !is_written(table) && was_checked(table),
+        cancel,
+    )
+    .await?;
     if session.transaction.changes().is_empty() {
         return Ok(());
     }
     // What is written may depend on what was read, so it must not survive a crash without it. A table's own epochs are committed in order.
-    for table in session.transaction.read_early.iter().filter(|table| session.transaction.changes().of(**table).is_none()) {
-        let Some(read) = session.seen.get(&JobId::from(*table)).filter(|_| session.view.stored().relations.contains_key(table)) else {
+    for table in session
+        .transaction
+        .read_early
+        .iter()
+        .filter(|table| session.transaction.changes().of(**table).is_none())
+    {
+        let Some(read) = session
+            .seen
+            .get(&JobId::from(*table))
+            .filter(|_| session.view.stored().relations.contains_key(table))
+        else {
             continue;
         };
-        cancel.race(session.frontend.coordinator().wait_committed((*table).into(), read.generation, read.collected)).await?;
+        cancel
+            .race(session.frontend.coordinator().wait_committed(
+                (*table).into(),
+                read.generation,
+                read.collected,
+            ))
+            .await?;
     }
     Ok(())
 }
@@ -121,51 +165,91 @@ async fn commit(
     let _lifetime = transaction.lifetime.clone();
     let watermark = transaction.watermark.clone();
     let (mut rows, locks) = transaction.into_writes();
-    if rows.tables().any(|table| !draft.relations.contains_key(&table) || draft.staged.contains_key(&table)) {
+    if rows
+        .tables()
+        .any(|table| !draft.relations.contains_key(&table) || draft.staged.contains_key(&table))
+    {
         return Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"));
     }
     rows.fit(draft)?;
     let mut spilled = BTreeMap::from_iter(rows.take_spilled().await?);
-    let all = rows.into_dml()?.into_iter().chain(spilled.keys().map(|table| (*table, DmlChanges::default())));
-    let (mut unseen, mut rows): (ChangesByTable, ChangesByTable) = all.partition(|(table, _)| created.contains(table));
+    let all = rows
+        .into_dml()?
+        .into_iter()
+        .chain(spilled.keys().map(|table| (*table, DmlChanges::default())));
+    let (mut unseen, mut rows): (ChangesByTable, ChangesByTable) =
+        all.partition(|(table, _)| created.contains(table));
     rows.iter_mut().for_each(|(_, changes)| changes.watermark = watermark.clone());
     if changes.is_empty() {
-        return CommitRequest { rows, spilled, locks, level: CommitLevel::of(session), ..CommitRequest::default() }
-            .commit(session, cancel)
-            .await;
+        return CommitRequest {
+            rows,
+            spilled,
+            locks,
+            level: CommitLevel::of(session),
+            ..CommitRequest::default()
+        }
+        .commit(session, cancel)
+        .await;
     }
     fail_point("rows of new tables")?;
     for table in created.iter() {
         if let Some(changes) = spilled.remove_entry(table) {
             let rows = unseen.extract_if(.., |(of, _)| of == table).collect();
-            Box::pin(CommitRequest { rows, spilled: [changes].into(), ..CommitRequest::default() }.commit(session, cancel)).await?;
+            Box::pin(
+                CommitRequest { rows, spilled: [changes].into(), ..CommitRequest::default() }
+                    .commit(session, cancel),
+            )
+            .await?;
         }
     }
-    let staged: Vec<_> =
-        unseen.into_iter().map(|(table, changes)| CommitRequest::unlocked(table, changes).commit(session, cancel)).collect();
+    let staged: Vec<_> = unseen
+        .into_iter()
+        .map(|(table, changes)| CommitRequest::unlocked(table, changes).commit(session, cancel))
+        .collect();
     let staged_epoch = futures::future::try_join_all(staged).await?.into_iter().flatten().max();
     if matches!(locks, Some(LockGuard::Remote(..))) {
         // A write proves that the locks are still held, and keeps them until every frontend that gets them sees the commit.
         let committed = session.frontend.catalog();
         let is_due = |table: &&ObjectId| {
-            !created.contains(table) && committed.relations.contains_key(table) && rows.iter().all(|(of, _)| of != *table)
+            !created.contains(table)
+                && committed.relations.contains_key(table)
+                && rows.iter().all(|(of, _)| of != *table)
         };
-        rows.extend(exclusive.iter().filter(is_due).map(|table| (*table, DmlChanges::default())).collect::<Vec<_>>());
+        rows.extend(
+            exclusive
+                .iter()
+                .filter(is_due)
+                .map(|table| (*table, DmlChanges::default()))
+                .collect::<Vec<_>>(),
+        );
     }
-    let sequences: Vec<ObjectId> =
-        changes.iter().filter_map(|c| if let CatalogChange::SetSequence { relation, .. } = c { Some(*relation) } else { None }).collect();
+    let sequences: Vec<ObjectId> = changes
+        .iter()
+        .filter_map(|c| {
+            if let CatalogChange::SetSequence { relation, .. } = c { Some(*relation) } else { None }
+        })
+        .collect();
     let restarted = staging::restarted_jobs(&session.frontend.catalog(), draft, &changes);
     fail_point("commit")?;
     cancel.check()?;
-    let committed = CommitRequest { rows, spilled, catalog_changes: changes, restarted, locks, level: CommitLevel::Durable }
-        .commit(session, cancel)
-        .await;
+    let committed = CommitRequest {
+        rows,
+        spilled,
+        catalog_changes: changes,
+        restarted,
+        locks,
+        level: CommitLevel::Durable,
+    }
+    .commit(session, cancel)
+    .await;
     sequences.into_iter().for_each(|sequence| session.frontend.sequence_cache().forget(sequence));
     committed.map(|epoch| epoch.or(staged_epoch))
 }
 
 /// FLUSH.
 pub(crate) async fn flush(session: &Session, cancel: &CancelToken) -> Result<()> {
-    cancel.race(within_commit_timeout(&session.frontend, session.frontend.coordinator().flush())).await?;
+    cancel
+        .race(within_commit_timeout(&session.frontend, session.frontend.coordinator().flush()))
+        .await?;
     Ok(())
 }

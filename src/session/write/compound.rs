@@ -31,8 +31,16 @@ struct StepRunner<'a> {
 impl StepRunner<'_> {
     async fn rows(&mut self, query: &BoundQuery) -> Result<Vec<RecordBatch>> {
         let query = &with_results(query, &self.results)?;
-        let run = QueryRun { query, parameters: self.parameters, cancel: self.cancel, optimize: true, without_rule: "", profile: None };
-        let (mut rows, mut batches) = (self.session.frontend.serving().query(self.point, run).await?.rows, Vec::new());
+        let run = QueryRun {
+            query,
+            parameters: self.parameters,
+            cancel: self.cancel,
+            optimize: true,
+            without_rule: "",
+            profile: None,
+        };
+        let (mut rows, mut batches) =
+            (self.session.frontend.serving().query(self.point, run).await?.rows, Vec::new());
         while let Some(batch) = rows.next().await.transpose()? {
             self.memory.push(self.session.account.hold(slice_bytes(&batch))?);
             batches.push(batch);
@@ -42,14 +50,20 @@ impl StepRunner<'_> {
 
     async fn modify(&self, step: &DmlStatement) -> Result<DmlRows> {
         let StepRunner { session, point, parameters, cancel, .. } = *self;
-        let (serving, rows) = (session.frontend.serving(), &with_results(&step.rows, &self.results)?);
-        let request = DmlExecution { rows, ..statement::request(step, &session.numbers, parameters, cancel) };
+        let (serving, rows) =
+            (session.frontend.serving(), &with_results(&step.rows, &self.results)?);
+        let request =
+            DmlExecution { rows, ..statement::request(step, &session.numbers, parameters, cancel) };
         if !reads_existing(session, step) {
             return serving.compute_dml(point, request).await;
         }
-        let (table, rows) = (point.relation(step.relation)?.0, &serving.new_rows(point, &request).await?);
+        let (table, rows) =
+            (point.relation(step.relation)?.0, &serving.new_rows(point, &request).await?);
         let arbiters = statement::arbiters(point.catalog(), &table, step.conflict.as_ref())?;
-        let (on_conflict, on_duplicate) = (statement::on_conflict(step.conflict.as_ref(), &arbiters), session.on_duplicate(&table));
+        let (on_conflict, on_duplicate) = (
+            statement::on_conflict(step.conflict.as_ref(), &arbiters),
+            session.on_duplicate(&table),
+        );
         let may_replace = session.may_replace(&table);
         let insertion = InsertRequest {
             table: table.id,
@@ -67,7 +81,9 @@ impl StepRunner<'_> {
 
 /// Whether a step is an INSERT whose result depends on the rows that are there.
 fn reads_existing(session: &Session, step: &DmlStatement) -> bool {
-    let has_policy = || session.view.stored().relations.get(&step.relation).is_some_and(|t| !session.overwrites(t));
+    let has_policy = || {
+        session.view.stored().relations.get(&step.relation).is_some_and(|t| !session.overwrites(t))
+    };
     step.kind == DmlKind::Insert && (step.conflict.is_some() || has_policy())
 }
 
@@ -77,8 +93,14 @@ fn check_disjoint(point: &ReadPoint, changes: &[(ObjectId, DmlChanges)]) -> Resu
     for (step, (table, change)) in changes.iter().enumerate() {
         for chunk in &change.changes {
             let keys = table_keys(point, *table, chunk.batch())?;
-            if keys.iter().flatten().any(|key| *changed_by.entry((*table, key.to_vec())).or_insert(step) != step) {
-                return Err(Error::unsupported("changing a row twice in one statement is not supported"));
+            if keys
+                .iter()
+                .flatten()
+                .any(|key| *changed_by.entry((*table, key.to_vec())).or_insert(step) != step)
+            {
+                return Err(Error::unsupported(
+                    "changing a row twice in one statement is not supported",
+                ));
             }
         }
     }
@@ -92,10 +114,14 @@ pub(crate) async fn run(
     parameters: &[ArrayRef],
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
-    statement.modifications().try_for_each(|step| session.check_table_writable(step.relation, statement.command))?;
+    statement
+        .modifications()
+        .try_for_each(|step| session.check_table_writable(step.relation, statement.command))?;
     let is_own = session.begin_autocommit();
     let done = collect(session, statement, parameters, cancel).await;
-    commit::end_autocommit(session, is_own, done, cancel).await.map(|(outcome, epoch)| outcome.at(epoch))
+    commit::end_autocommit(session, is_own, done, cancel)
+        .await
+        .map(|(outcome, epoch)| outcome.at(epoch))
 }
 
 async fn collect(
@@ -109,17 +135,28 @@ async fn collect(
     locks::depend_on(session, &reads);
     query::pin(session, &reads, cancel).await?;
     let mut held = locks::none(session);
-    let locked = statement
-        .modifications()
-        .filter(|step| step.kind != DmlKind::Insert || reads_existing(session, step) || statement.command == "MERGE");
+    let locked = statement.modifications().filter(|step| {
+        step.kind != DmlKind::Insert
+            || reads_existing(session, step)
+            || statement.command == "MERGE"
+    });
     for table in locked.map(|step| step.relation).collect::<BTreeSet<ObjectId>>() {
         locks::rows(session, &mut held, table, None, cancel).await?;
     }
     let point = match statement.locking.as_slice() {
         [] => query::pin_newest(session, &reads, cancel).await?,
-        clauses => locks::selected_rows(session, clauses, &reads, parameters, &mut held, cancel).await?,
+        clauses => {
+            locks::selected_rows(session, clauses, &reads, parameters, &mut held, cancel).await?
+        }
     };
-    let runner = StepRunner { session, point: &point, parameters, cancel, results: Vec::new(), memory: Vec::new() };
+    let runner = StepRunner {
+        session,
+        point: &point,
+        parameters,
+        cancel,
+        results: Vec::new(),
+        memory: Vec::new(),
+    };
     let (outcome, mut changes) = cancel.race(compute(runner, statement)).await?;
     check_disjoint(&point, &changes)?;
     // A key that one step deletes and another inserts ends up inserted.
@@ -127,17 +164,29 @@ async fn collect(
     let mut all = Vec::new();
     for (table, change) in changes {
         let (relation, desc) = point.relation(table)?;
-        locks::rows(session, &mut held, table, touched(&relation, &desc, &change)?.as_ref(), cancel).await?;
+        locks::rows(
+            session,
+            &mut held,
+            table,
+            touched(&relation, &desc, &change)?.as_ref(),
+            cancel,
+        )
+        .await?;
         locks::removal(session, &mut held, table, &change, cancel).await?;
         all.push((statement::current(&session.view.stored(), &relation)?, change));
     }
     let warnings = query::stale_warnings(&point, &reads);
     drop(point);
     session.transaction.keep(held);
-    constraints::collect_checked(session, all, cancel).await.map(|()| outcome.with_notices(warnings))
+    constraints::collect_checked(session, all, cancel)
+        .await
+        .map(|()| outcome.with_notices(warnings))
 }
 
-async fn compute(mut runner: StepRunner<'_>, statement: &CompoundStatement) -> Result<(StatementOutcome, Vec<(ObjectId, DmlChanges)>)> {
+async fn compute(
+    mut runner: StepRunner<'_>,
+    statement: &CompoundStatement,
+) -> Result<(StatementOutcome, Vec<(ObjectId, DmlChanges)>)> {
     let (mut changes, mut affected) = (Vec::new(), 0);
     for (number, step) in statement.steps.iter().enumerate() {
         let result = match step {
@@ -145,7 +194,12 @@ async fn compute(mut runner: StepRunner<'_>, statement: &CompoundStatement) -> R
             CompoundStep::Modify(step) => {
                 let done = runner.modify(step).await?;
                 let chunks = done.changes.inserts.iter().chain(&done.changes.changes);
-                runner.memory.push(runner.session.account.hold(chunks.map(|chunk| slice_bytes(chunk.batch())).sum())?);
+                runner.memory.push(
+                    runner
+                        .session
+                        .account
+                        .hold(chunks.map(|chunk| slice_bytes(chunk.batch())).sum())?,
+                );
                 affected += if number >= statement.counted_from { done.affected } else { 0 };
                 changes.extend((done.affected > 0).then_some((step.relation, done.changes)));
                 done.returning.into_iter().collect()
@@ -153,9 +207,20 @@ async fn compute(mut runner: StepRunner<'_>, statement: &CompoundStatement) -> R
         };
         runner.results.push(result);
     }
-    let tag = if statement.command == "SELECT" { CommandTag::Rows("SELECT") } else { CommandTag::Affected(statement.command, affected) };
+    let tag = if statement.command == "SELECT" {
+        CommandTag::Rows("SELECT")
+    } else {
+        CommandTag::Affected(statement.command, affected)
+    };
     let Some(result) = &statement.result else { return Ok((StatementOutcome::done(tag), changes)) };
     // An error in the result must leave the tables unchanged.
     let batches = runner.rows(result).await?;
-    Ok((StatementOutcome::rows(tag, result.output.clone(), futures::stream::iter(batches.into_iter().map(Ok)).boxed()), changes))
+    Ok((
+        StatementOutcome::rows(
+            tag,
+            result.output.clone(),
+            futures::stream::iter(batches.into_iter().map(Ok)).boxed(),
+        ),
+        changes,
+    ))
 }

@@ -35,7 +35,8 @@ pub(crate) struct DeferredConstraints {
 impl DeferredConstraints {
     fn defers(&self, check: &ConstraintCheck) -> bool {
         let set = || self.modes.get(&Some(check.name.clone())).or(self.modes.get(&None)).copied();
-        check.deferral != Deferral::NotDeferrable && set().unwrap_or(check.deferral == Deferral::InitiallyDeferred)
+        check.deferral != Deferral::NotDeferrable
+            && set().unwrap_or(check.deferral == Deferral::InitiallyDeferred)
     }
 
     /// Forgets the checks of a table that is dropped.
@@ -50,7 +51,8 @@ async fn run_deferred(
     cancel: &CancelToken,
 ) -> Result<()> {
     let all = std::mem::take(&mut session.transaction.deferred.pending).checks;
-    let (due, later): (Vec<_>, Vec<_>) = all.into_iter().partition(|check| is_due(&session.transaction.deferred, check));
+    let (due, later): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|check| is_due(&session.transaction.deferred, check));
     later.into_iter().for_each(|check| session.transaction.deferred.pending.push(check));
     for check in due {
         cancel.race(check.run(session)).await?;
@@ -59,24 +61,55 @@ async fn run_deferred(
 }
 
 /// Makes the deferred checks: of a table that is about to be altered, or all.
-pub(crate) async fn check_deferred(session: &mut Session, table: Option<ObjectId>, cancel: &CancelToken) -> Result<()> {
-    run_deferred(session, |_, check| table.is_none_or(|table| check.tables().contains(&table)), cancel).await
+pub(crate) async fn check_deferred(
+    session: &mut Session,
+    table: Option<ObjectId>,
+    cancel: &CancelToken,
+) -> Result<()> {
+    run_deferred(
+        session,
+        |_, check| table.is_none_or(|table| check.tables().contains(&table)),
+        cancel,
+    )
+    .await
 }
 
 /// SET CONSTRAINTS.
-pub(crate) async fn set_deferred(session: &mut Session, names: &[String], are_deferred: bool, cancel: &CancelToken) -> Result<()> {
+pub(crate) async fn set_deferred(
+    session: &mut Session,
+    names: &[String],
+    are_deferred: bool,
+    cancel: &CancelToken,
+) -> Result<()> {
     let catalog = session.catalog();
     for name in names {
         let named = |relation: &Arc<Relation>| {
-            let unique = relation.index.as_ref().and_then(|index| index.details.constraint).filter(|_| relation.name == *name);
-            let is_fixed =
-                relation.has_primary_key() && relation.key_name() == *name || relation.rules.checks.iter().any(|c| c.name == *name);
-            let key = relation.rules.foreign_keys.iter().find(|key| key.name == *name).map(|key| key.deferral);
+            let unique = relation
+                .index
+                .as_ref()
+                .and_then(|index| index.details.constraint)
+                .filter(|_| relation.name == *name);
+            let is_fixed = relation.has_primary_key() && relation.key_name() == *name
+                || relation.rules.checks.iter().any(|c| c.name == *name);
+            let key = relation
+                .rules
+                .foreign_keys
+                .iter()
+                .find(|key| key.name == *name)
+                .map(|key| key.deferral);
             key.or(unique).or(is_fixed.then_some(Deferral::NotDeferrable))
         };
-        let missing = || Error::user(SqlState::UNDEFINED_OBJECT, format!("constraint \"{name}\" does not exist"));
-        if catalog.relations.values().find_map(named).ok_or_else(missing)? == Deferral::NotDeferrable && are_deferred {
-            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("constraint \"{name}\" is not deferrable")));
+        let missing = || {
+            Error::user(SqlState::UNDEFINED_OBJECT, format!("constraint \"{name}\" does not exist"))
+        };
+        if catalog.relations.values().find_map(named).ok_or_else(missing)?
+            == Deferral::NotDeferrable
+            && are_deferred
+        {
+            return Err(Error::user(
+                SqlState::WRONG_OBJECT_TYPE,
+                format!("constraint \"{name}\" is not deferrable"),
+            ));
         }
     }
     let modes = &mut session.transaction.deferred.modes;
@@ -88,10 +121,21 @@ pub(crate) async fn set_deferred(session: &mut Session, names: &[String], are_de
 }
 
 /// Adds locked changes to the open transaction, without a check.
-pub(crate) async fn collect(session: &mut Session, table: &Arc<Relation>, changes: &DmlChanges) -> Result<()> {
-    let bytes = changes.inserts.iter().chain(&changes.changes).map(|chunk| slice_bytes(chunk.batch())).sum();
+pub(crate) async fn collect(
+    session: &mut Session,
+    table: &Arc<Relation>,
+    changes: &DmlChanges,
+) -> Result<()> {
+    let bytes = changes
+        .inserts
+        .iter()
+        .chain(&changes.changes)
+        .map(|chunk| slice_bytes(chunk.batch()))
+        .sum();
     let held = session.account.hold(bytes);
-    if bulk::part_bytes(session).is_some_and(|limit| held.is_err() || session.transaction.changes().bytes() + bytes > limit) {
+    if bulk::part_bytes(session)
+        .is_some_and(|limit| held.is_err() || session.transaction.changes().bytes() + bytes > limit)
+    {
         return Box::pin(bulk::spill(session, table, changes)).await;
     }
     let desc = query::latest(session, &[])?.relation(table.id)?.1;
@@ -99,16 +143,26 @@ pub(crate) async fn collect(session: &mut Session, table: &Arc<Relation>, change
 }
 
 /// Refuses changes of rows that were written since the transaction's snapshot.
-pub(super) async fn check_snapshot(session: &Session, table: &Relation, changes: &DmlChanges, cancel: &CancelToken) -> Result<()> {
+pub(super) async fn check_snapshot(
+    session: &Session,
+    table: &Relation,
+    changes: &DmlChanges,
+    cancel: &CancelToken,
+) -> Result<()> {
     if session.transaction.snapshot.is_none() {
         return Ok(());
     }
     let desc = query::latest(session, &[])?.relation(table.id)?.1;
-    isolation::check_unchanged(session, table.id, &all_touched(table, &desc, changes)?, cancel).await
+    isolation::check_unchanged(session, table.id, &all_touched(table, &desc, changes)?, cancel)
+        .await
 }
 
 /// Buffers a statement's locked changes, applies referential actions, and checks the constraints.
-pub(crate) async fn collect_checked(session: &mut Session, changes: Vec<(Arc<Relation>, DmlChanges)>, cancel: &CancelToken) -> Result<()> {
+pub(crate) async fn collect_checked(
+    session: &mut Session,
+    changes: Vec<(Arc<Relation>, DmlChanges)>,
+    cancel: &CancelToken,
+) -> Result<()> {
     for (table, changes) in &changes {
         check_snapshot(session, table, changes, cancel).await?;
     }
@@ -128,32 +182,60 @@ struct RowImages {
 }
 
 impl RowImages {
-    async fn of(point: &ReadPoint, table: &Relation, changes: &DmlChanges, finds_replaced: bool) -> Result<Self> {
+    async fn of(
+        point: &ReadPoint,
+        table: &Relation,
+        changes: &DmlChanges,
+        finds_replaced: bool,
+    ) -> Result<Self> {
         let loose: Vec<ColumnDef> = table.columns.iter().map(ColumnDef::loosened).collect();
         let schema = eddyline_protocol::catalog::schema_of(&loose);
         let halves = |is_old: bool| {
-            let chunks = changes.changes.iter().filter(|chunk| chunk.num_rows() > 0 && (chunk.weight(0) < 0) == is_old);
+            let chunks = changes
+                .changes
+                .iter()
+                .filter(|chunk| chunk.num_rows() > 0 && (chunk.weight(0) < 0) == is_old);
             concat_batches(&schema, chunks.map(|chunk| chunk.batch()))
         };
         let (old, new) = (halves(true)?, halves(false)?);
-        let inserted = changes.inserts.iter().map(|chunk| with_row_id(table, chunk.batch())).collect::<Result<Vec<_>>>()?;
+        let inserted = changes
+            .inserts
+            .iter()
+            .map(|chunk| with_row_id(table, chunk.batch()))
+            .collect::<Result<Vec<_>>>()?;
         let inserted = concat_batches(&schema, &inserted)?;
         // An inserted row may replace a stored one.
         let (mut replacing, mut replaced) = (Vec::new(), RecordBatch::new_empty(schema.clone()));
         if finds_replaced && table.has_primary_key() && inserted.num_rows() > 0 {
             let all: Vec<usize> = (0..table.columns.len()).collect();
-            (replacing, replaced) = RelationReader::new(point, table.id)?.get(&table_keys(point, table.id, &inserted)?, &all).await?;
+            (replacing, replaced) = RelationReader::new(point, table.id)?
+                .get(&table_keys(point, table.id, &inserted)?, &all)
+                .await?;
         }
         let others = (0..inserted.num_rows()).filter(|row| replacing.binary_search(row).is_err());
-        let order = UInt32Array::from_iter_values(replacing.iter().copied().chain(others).map(|row| row as u32));
-        let (updated, inserted) = (new.num_rows() + replacing.len(), take_record_batch(&inserted, &order)?);
-        Ok(RowImages { old: concat_batches(&schema, [&old, &replaced])?, new: concat_batches(&schema, [&new, &inserted])?, updated })
+        let order = UInt32Array::from_iter_values(
+            replacing.iter().copied().chain(others).map(|row| row as u32),
+        );
+        let (updated, inserted) =
+            (new.num_rows() + replacing.len(), take_record_batch(&inserted, &order)?);
+        Ok(RowImages {
+            old: concat_batches(&schema, [&old, &replaced])?,
+            new: concat_batches(&schema, [&new, &inserted])?,
+            updated,
+        })
     }
 
     /// The distinct values that are removed, and those that are added.
-    fn changed(&self, old: &EncodedKeyValues, new: &EncodedKeyValues) -> Result<(EncodedKeyValues, EncodedKeyValues)> {
+    fn changed(
+        &self,
+        old: &EncodedKeyValues,
+        new: &EncodedKeyValues,
+    ) -> Result<(EncodedKeyValues, EncodedKeyValues)> {
         let is_kept = |row: usize| {
-            row < self.updated && old.bytes.is_valid(row) && new.bytes.is_valid(row) && old.bytes.value(row) == new.bytes.value(row)
+            row < self.updated
+                && old.bytes.is_valid(row)
+                && new.bytes.is_valid(row)
+                && old.bytes.value(row) == new.bytes.value(row)
         };
         Ok((old.distinct(|row, _| !is_kept(row))?, new.distinct(|row, _| !is_kept(row))?))
     }
@@ -172,7 +254,12 @@ impl<'a> ConstraintEnforcer<'a> {
     fn new(session: &mut Session, cancel: &'a CancelToken) -> Self {
         // Once rows are collected, the statement cannot be run again.
         locks::depend_on(session, &[]);
-        ConstraintEnforcer { checks: PendingChecks::default(), actions: VecDeque::new(), held: None, cancel }
+        ConstraintEnforcer {
+            checks: PendingChecks::default(),
+            actions: VecDeque::new(),
+            held: None,
+            cancel,
+        }
     }
 
     /// For a statement whose rows come in parts.
@@ -181,7 +268,12 @@ impl<'a> ConstraintEnforcer<'a> {
     }
 
     /// Takes changes that are about to be collected.
-    pub async fn observe(&mut self, session: &mut Session, table: &Arc<Relation>, changes: &DmlChanges) -> Result<()> {
+    pub async fn observe(
+        &mut self,
+        session: &mut Session,
+        table: &Arc<Relation>,
+        changes: &DmlChanges,
+    ) -> Result<()> {
         let catalog = session.view.stored();
         if changes.is_empty() || !catalog.has_constraints(table) {
             return Ok(());
@@ -194,9 +286,13 @@ impl<'a> ConstraintEnforcer<'a> {
 
     /// After a part is collected: runs the actions of deletes if they are many. Those of updates wait for the statement's end.
     pub async fn end_part(&mut self, session: &mut Session) -> Result<()> {
-        let bytes = |actions: &VecDeque<ForeignKeyAction>| actions.iter().map(ForeignKeyAction::memory_bytes).sum::<usize>();
+        let bytes = |actions: &VecDeque<ForeignKeyAction>| {
+            actions.iter().map(ForeignKeyAction::memory_bytes).sum::<usize>()
+        };
         let are_deletes = self.actions.iter().all(|action| action.successors.is_none());
-        if are_deletes && bulk::part_bytes(session).is_some_and(|limit| bytes(&self.actions) > limit) {
+        if are_deletes
+            && bulk::part_bytes(session).is_some_and(|limit| bytes(&self.actions) > limit)
+        {
             Box::pin(self.run_actions(session)).await?;
         }
         self.held.iter_mut().try_for_each(|held| held.resize(bytes(&self.actions)))
@@ -216,15 +312,26 @@ impl<'a> ConstraintEnforcer<'a> {
         let cancel = self.cancel;
         while let Some(mut action) = self.actions.pop_front() {
             let tables = [action.reference.child.id, action.reference.parent.id];
-            let redacted = |session: &Session, error| tables.iter().fold(error, |error, table| without_values(session, *table, error));
-            let Some(mut children) = action.lock_rows(session, cancel).await.map_err(|error| redacted(session, error))? else { continue };
+            let redacted = |session: &Session, error| {
+                tables.iter().fold(error, |error, table| without_values(session, *table, error))
+            };
+            let Some(mut children) = action
+                .lock_rows(session, cancel)
+                .await
+                .map_err(|error| redacted(session, error))?
+            else {
+                continue;
+            };
             let child = &action.reference.child;
             while children.has_more() {
                 let rows = cancel.race(children.next_part(action.part_bytes(session))).await?;
                 if children.has_more() {
                     self.held.get_or_insert_with(|| session.account.charge());
                 }
-                let changes = action.changes(session, rows, cancel).await.map_err(|error| redacted(session, error))?;
+                let changes = action
+                    .changes(session, rows, cancel)
+                    .await
+                    .map_err(|error| redacted(session, error))?;
                 let mut held = locks::none(session);
                 locks::removal(session, &mut held, child.id, &changes, cancel).await?;
                 session.transaction.keep(held);
@@ -261,13 +368,16 @@ impl<'a> ConstraintEnforcer<'a> {
     ) -> Result<()> {
         let point = query::latest(session, &[table.id])?;
         // Under a table lock, the rows that inserts replace matter only if a referenced value may go with them.
-        let finds_replaced = self.held.is_none() || catalog.referencing(table.id).any(|(_, key)| key.parent_columns != table.key);
+        let finds_replaced = self.held.is_none()
+            || catalog.referencing(table.id).any(|(_, key)| key.parent_columns != table.key);
         let rows = self.cancel.race(RowImages::of(&point, table, changes, finds_replaced)).await?;
-        let checked = table.rules.checks.iter().try_for_each(|check| check_rows(table, check, &rows.new));
+        let checked =
+            table.rules.checks.iter().try_for_each(|check| check_rows(table, check, &rows.new));
         checked.map_err(|error| without_values(session, table.id, error))?;
         for (index, of) in catalog.unique_indexes(table.id) {
             let spec = KeySpec::of_index(index.id, of);
-            let (removed, values) = rows.changed(&spec.values(&rows.old)?, &spec.values(&rows.new)?)?;
+            let (removed, values) =
+                rows.changed(&spec.values(&rows.old)?, &spec.values(&rows.new)?)?;
             locks::values(session, held, &spec, &[&removed, &values], true, self.cancel).await?;
             self.checks.push(ConstraintCheck::new(
                 &index.name,
@@ -281,18 +391,43 @@ impl<'a> ConstraintEnforcer<'a> {
         }
         for key in &table.rules.foreign_keys {
             let reference = Arc::new(ResolvedForeignKey::new(&point, table, key)?);
-            let (removed, values) = rows.changed(&reference.parent_values(&rows.old)?, &reference.referenced_by(&rows.new)?)?;
-            locks::new_references(session, held, &reference.parent_spec, &values, self.cancel).await?;
-            locks::values(session, held, &reference.parent_spec, &[&removed, &values], false, self.cancel).await?;
-            self.checks.push(ConstraintCheck::new(&key.name, key.deferral, ConstraintCheckKind::Referencing(reference), values));
+            let (removed, values) = rows.changed(
+                &reference.parent_values(&rows.old)?,
+                &reference.referenced_by(&rows.new)?,
+            )?;
+            locks::new_references(session, held, &reference.parent_spec, &values, self.cancel)
+                .await?;
+            locks::values(
+                session,
+                held,
+                &reference.parent_spec,
+                &[&removed, &values],
+                false,
+                self.cancel,
+            )
+            .await?;
+            self.checks.push(ConstraintCheck::new(
+                &key.name,
+                key.deferral,
+                ConstraintCheckKind::Referencing(reference),
+                values,
+            ));
         }
         for (child, key) in catalog.referencing(table.id).filter(|_| rows.old.num_rows() > 0) {
             let reference = Arc::new(ResolvedForeignKey::new(&point, child, key)?);
-            let (old, new) = (reference.parent_spec.values(&rows.old)?, reference.parent_spec.values(&rows.new)?);
+            let (old, new) = (
+                reference.parent_spec.values(&rows.old)?,
+                reference.parent_spec.values(&rows.new)?,
+            );
             let values = rows.changed(&old, &new)?.0;
-            locks::values(session, held, &reference.parent_spec, &[&values], true, self.cancel).await?;
+            locks::values(session, held, &reference.parent_spec, &[&values], true, self.cancel)
+                .await?;
             // A statement that deletes rows of a table updates none in the same step.
-            let (kind, successors) = if rows.updated == 0 { (key.on_delete, None) } else { (key.on_update, Some((old, new))) };
+            let (kind, successors) = if rows.updated == 0 {
+                (key.on_delete, None)
+            } else {
+                (key.on_update, Some((old, new)))
+            };
             if kind == ReferentialAction::Restrict && successors.is_none() && self.held.is_some() {
                 // A later part may delete the referencing rows.
                 self.checks.push(ConstraintCheck::new(
@@ -304,10 +439,20 @@ impl<'a> ConstraintEnforcer<'a> {
                 continue;
             }
             if kind != ReferentialAction::NoAction && !values.bytes.is_empty() {
-                self.push_action(ForeignKeyAction { reference: reference.clone(), kind, values: values.clone(), successors })?;
+                self.push_action(ForeignKeyAction {
+                    reference: reference.clone(),
+                    kind,
+                    values: values.clone(),
+                    successors,
+                })?;
             }
             if matches!(kind, ReferentialAction::NoAction | ReferentialAction::SetDefault) {
-                self.checks.push(ConstraintCheck::new(&key.name, key.deferral, ConstraintCheckKind::Referenced(reference), values));
+                self.checks.push(ConstraintCheck::new(
+                    &key.name,
+                    key.deferral,
+                    ConstraintCheckKind::Referenced(reference),
+                    values,
+                ));
             }
         }
         Ok(())

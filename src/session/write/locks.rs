@@ -23,11 +23,20 @@ pub(crate) fn none(session: &Session) -> LockGuard {
 }
 
 /// Waits for a lock, for at most `millis` unless that is 0.
-pub(crate) async fn wait(locks: &mut LockGuard, table: ObjectId, target: LockTarget<'_>, millis: u64) -> Result<()> {
-    let late = || Err(Error::user(SqlState::LOCK_NOT_AVAILABLE, "canceling statement due to lock timeout"));
+pub(crate) async fn wait(
+    locks: &mut LockGuard,
+    table: ObjectId,
+    target: LockTarget<'_>,
+    millis: u64,
+) -> Result<()> {
+    let late = || {
+        Err(Error::user(SqlState::LOCK_NOT_AVAILABLE, "canceling statement due to lock timeout"))
+    };
     match millis {
         0 => locks.lock(table, target).await,
-        millis => clock::timeout(Duration::from_millis(millis), locks.lock(table, target)).await.unwrap_or_else(late),
+        millis => clock::timeout(Duration::from_millis(millis), locks.lock(table, target))
+            .await
+            .unwrap_or_else(late),
     }
 }
 
@@ -39,11 +48,17 @@ pub(crate) async fn take(
     target: LockTarget<'_>,
     cancel: &CancelToken,
 ) -> Result<bool> {
-    if session.transaction.created.contains(&table) || cancel.race(locks.try_lock(table, target)).await? {
+    if session.transaction.created.contains(&table)
+        || cancel.race(locks.try_lock(table, target)).await?
+    {
         return check_plan(session, table, false).map(|()| false);
     }
     // The holder may only be waiting for a barrier to make its write visible.
-    session.frontend.coordinator().request(MetaRequest::RequestBarrier { job: table.into() }).await?;
+    session
+        .frontend
+        .coordinator()
+        .request(MetaRequest::RequestBarrier { job: table.into() })
+        .await?;
     cancel.race(wait(locks, table, target, session.variables.millis("lock_timeout"))).await?;
     // It may have been DDL on another frontend.
     session.frontend.coordinator().catch_up().await;
@@ -51,7 +66,9 @@ pub(crate) async fn take(
 }
 
 fn check_plan(session: &Session, locked: ObjectId, has_waited: bool) -> Result<()> {
-    session.dependencies.as_ref().map_or(Ok(()), |dependencies| dependencies.check(&session.view.stored(), locked, has_waited))
+    session.dependencies.as_ref().map_or(Ok(()), |dependencies| {
+        dependencies.check(&session.view.stored(), locked, has_waited)
+    })
 }
 
 /// Sets the relations whose definitions are checked after each lock.
@@ -65,11 +82,20 @@ pub(crate) fn depend_on(session: &mut Session, relations: &[ObjectId]) {
 pub(crate) const SINGLE_WAITS: usize = 8;
 
 /// Waits for one lock of a target that another session holds. Taking the others meanwhile could deadlock with that session.
-pub(crate) async fn take_contended(session: &Session, table: ObjectId, target: LockTarget<'_>, cancel: &CancelToken) -> Result<LockGuard> {
+pub(crate) async fn take_contended(
+    session: &Session,
+    table: ObjectId,
+    target: LockTarget<'_>,
+    cancel: &CancelToken,
+) -> Result<LockGuard> {
     let mut held = none(session);
     let (names, of): (_, fn(&BinaryArray) -> LockTarget<'_>) = match target {
-        LockTarget::Rows(Some(keys)) if keys.len() <= MAX_ROWS => (keys, |keys| LockTarget::Rows(Some(keys))),
-        LockTarget::SharedRows(keys) if keys.len() <= MAX_ROWS => (keys, |keys| LockTarget::SharedRows(keys)),
+        LockTarget::Rows(Some(keys)) if keys.len() <= MAX_ROWS => {
+            (keys, |keys| LockTarget::Rows(Some(keys)))
+        }
+        LockTarget::SharedRows(keys) if keys.len() <= MAX_ROWS => {
+            (keys, |keys| LockTarget::SharedRows(keys))
+        }
         LockTarget::Shared(names) => (names, |names| LockTarget::Shared(names)),
         LockTarget::Exclusive(names) => (names, |names| LockTarget::Exclusive(names)),
         _ => return take(session, &mut held, table, target, cancel).await.map(|_| held),
@@ -103,14 +129,22 @@ pub(crate) async fn values(
     is_exclusive: bool,
     cancel: &CancelToken,
 ) -> Result<()> {
-    let (all, key) = (|| values.iter().flat_map(|values| values.bytes.iter().flatten()), BinaryArray::from_iter_values([&spec.id]));
+    let (all, key) = (
+        || values.iter().flat_map(|values| values.bytes.iter().flatten()),
+        BinaryArray::from_iter_values([&spec.id]),
+    );
     match all().count() {
         0 => return Ok(()),
-        count if count > MAX_ROWS => return take(session, locks, spec.table, LockTarget::Exclusive(&key), cancel).await.map(drop),
+        count if count > MAX_ROWS => {
+            return take(session, locks, spec.table, LockTarget::Exclusive(&key), cancel)
+                .await
+                .map(drop);
+        }
         _ => take(session, locks, spec.table, LockTarget::Shared(&key), cancel).await?,
     };
     let names: BinaryArray = all().map(|value| Some([&spec.id, value].concat())).collect();
-    let target = if is_exclusive { LockTarget::Exclusive(&names) } else { LockTarget::Shared(&names) };
+    let target =
+        if is_exclusive { LockTarget::Exclusive(&names) } else { LockTarget::Shared(&names) };
     take(session, locks, spec.table, target, cancel).await.map(drop)
 }
 
@@ -127,8 +161,18 @@ pub(crate) async fn new_references(
     values: &EncodedKeyValues,
     cancel: &CancelToken,
 ) -> Result<()> {
-    let names: BinaryArray = values.bytes.iter().flatten().take(MAX_ROWS).map(|value| Some(reference_lock(spec, value))).collect();
-    if names.is_empty() { Ok(()) } else { take(session, locks, spec.table, LockTarget::Shared(&names), cancel).await.map(drop) }
+    let names: BinaryArray = values
+        .bytes
+        .iter()
+        .flatten()
+        .take(MAX_ROWS)
+        .map(|value| Some(reference_lock(spec, value)))
+        .collect();
+    if names.is_empty() {
+        Ok(())
+    } else {
+        take(session, locks, spec.table, LockTarget::Shared(&names), cancel).await.map(drop)
+    }
 }
 
 /// Shared by every FOR KEY SHARE on a table, and the prefix of its lock on each row.
@@ -141,11 +185,19 @@ fn has_key_locks(catalog: &Catalog) -> bool {
 
 /// The locks of FOR KEY SHARE on some table keys. Many escalate to one.
 fn key_locks(rows: &BinaryArray) -> Vec<Vec<u8>> {
-    if rows.len() > MAX_ROWS { vec![KEY_LOCK.to_vec()] } else { rows.iter().flatten().map(|key| [KEY_LOCK, key].concat()).collect() }
+    if rows.len() > MAX_ROWS {
+        vec![KEY_LOCK.to_vec()]
+    } else {
+        rows.iter().flatten().map(|key| [KEY_LOCK, key].concat()).collect()
+    }
 }
 
 /// The locks that changes must take exclusively because they remove keys, if any.
-pub(crate) fn of_removal(point: &ReadPoint, table: ObjectId, changes: &DmlChanges) -> Result<Option<BinaryArray>> {
+pub(crate) fn of_removal(
+    point: &ReadPoint,
+    table: ObjectId,
+    changes: &DmlChanges,
+) -> Result<Option<BinaryArray>> {
     if changes.changes.is_empty() || !has_key_locks(point.catalog()) {
         return Ok(None);
     }
@@ -156,10 +208,13 @@ pub(crate) fn of_removal(point: &ReadPoint, table: ObjectId, changes: &DmlChange
         let mut weights = BTreeMap::new();
         for chunk in &changes.changes {
             for (row, value) in spec.values(chunk.batch())?.bytes.iter().enumerate() {
-                *weights.entry(value.map(|value| reference_lock(&spec, value))).or_insert(0) += chunk.weight(row);
+                *weights.entry(value.map(|value| reference_lock(&spec, value))).or_insert(0) +=
+                    chunk.weight(row);
             }
         }
-        names.extend(weights.into_iter().filter(|(_, weight)| *weight < 0).filter_map(|(name, _)| name));
+        names.extend(
+            weights.into_iter().filter(|(_, weight)| *weight < 0).filter_map(|(name, _)| name),
+        );
     }
     Ok((!names.is_empty()).then(|| BinaryArray::from_iter_values(names)))
 }
@@ -181,7 +236,13 @@ pub(crate) async fn removal(
 }
 
 /// Locks a table until the transaction ends.
-pub(crate) async fn table(session: &mut Session, table: ObjectId, mode: TableLock, nowait: bool, cancel: &CancelToken) -> Result<()> {
+pub(crate) async fn table(
+    session: &mut Session,
+    table: ObjectId,
+    mode: TableLock,
+    nowait: bool,
+    cancel: &CancelToken,
+) -> Result<()> {
     let (name, mut locks) = (BinaryArray::from_iter_values([DEFINITION_LOCK]), none(session));
     let target = match mode {
         TableLock::Read => return Ok(()),
@@ -199,8 +260,15 @@ pub(crate) async fn table(session: &mut Session, table: ObjectId, mode: TableLoc
 }
 
 fn not_available(session: &Session, what: &str, table: ObjectId) -> Error {
-    let name = session.view.stored().relations.get(&table).map(|table| table.name.clone()).unwrap_or_default();
-    Error::user(SqlState::LOCK_NOT_AVAILABLE, format!("could not obtain lock on {what} \"{name}\"")).with_hint("Try again later.")
+    let name = session
+        .view
+        .stored()
+        .relations
+        .get(&table)
+        .map(|table| table.name.clone())
+        .unwrap_or_default();
+    Error::user(SqlState::LOCK_NOT_AVAILABLE, format!("could not obtain lock on {what} \"{name}\""))
+        .with_hint("Try again later.")
 }
 
 /// The locks of a locking clause on some rows.
@@ -217,14 +285,25 @@ impl SelectedLocks {
     fn of(point: &ReadPoint, clause: &LockingClause, found: &RecordBatch) -> Result<Self> {
         let (table, catalog) = (clause.relation, point.catalog());
         let rows = table_keys(point, table, found)?;
-        let mode = if has_key_locks(catalog) && rows.len() <= MAX_ROWS { clause.mode } else { clause.mode.max(RowLockMode::Share) };
+        let mode = if has_key_locks(catalog) && rows.len() <= MAX_ROWS {
+            clause.mode
+        } else {
+            clause.mode.max(RowLockMode::Share)
+        };
         let (mut shared, mut exclusive) = (Vec::new(), Vec::new());
         match mode {
             RowLockMode::KeyShare => {
                 shared.extend(key_locks(&rows).into_iter().chain([KEY_LOCK.to_vec()]));
-                for (index, of) in catalog.unique_indexes(table).filter(|(_, of)| of.is_covering()) {
+                for (index, of) in catalog.unique_indexes(table).filter(|(_, of)| of.is_covering())
+                {
                     let spec = KeySpec::of_index(index.id, of);
-                    shared.extend(spec.values(found)?.bytes.iter().flatten().map(|value| [&spec.id, value].concat()));
+                    shared.extend(
+                        spec.values(found)?
+                            .bytes
+                            .iter()
+                            .flatten()
+                            .map(|value| [&spec.id, value].concat()),
+                    );
                     shared.push(spec.id);
                 }
             }
@@ -236,7 +315,13 @@ impl SelectedLocks {
                     if rows.len() > MAX_ROWS {
                         exclusive.push(spec.id);
                     } else if !shared.contains(&spec.id) {
-                        exclusive.extend(spec.values(found)?.bytes.iter().flatten().map(|value| reference_lock(&spec, value)));
+                        exclusive.extend(
+                            spec.values(found)?
+                                .bytes
+                                .iter()
+                                .flatten()
+                                .map(|value| reference_lock(&spec, value)),
+                        );
                         shared.push(spec.id);
                     }
                 }
@@ -250,20 +335,31 @@ impl SelectedLocks {
         let mut targets = match self.mode {
             RowLockMode::KeyShare => Vec::new(),
             RowLockMode::Share => vec![LockTarget::SharedRows(&self.rows)],
-            RowLockMode::NoKeyUpdate | RowLockMode::Update => vec![LockTarget::Rows(Some(&self.rows))],
+            RowLockMode::NoKeyUpdate | RowLockMode::Update => {
+                vec![LockTarget::Rows(Some(&self.rows))]
+            }
         };
         targets.extend((!self.shared.is_empty()).then_some(LockTarget::Shared(&self.shared)));
-        targets.extend((!self.exclusive.is_empty()).then_some(LockTarget::Exclusive(&self.exclusive)));
+        targets
+            .extend((!self.exclusive.is_empty()).then_some(LockTarget::Exclusive(&self.exclusive)));
         targets
     }
 
     /// Takes all or none. It holds none while it waits: a writer may take the row and the value in either order.
-    async fn acquire(&self, session: &Session, locks: &mut LockGuard, waits: bool, cancel: &CancelToken) -> Result<bool> {
+    async fn acquire(
+        &self,
+        session: &Session,
+        locks: &mut LockGuard,
+        waits: bool,
+        cancel: &CancelToken,
+    ) -> Result<bool> {
         let (mut contended, mut rounds) = (None, 0);
         'again: loop {
             let mut held = none(session);
             match contended {
-                Some(target) if rounds <= SINGLE_WAITS => held = take_contended(session, self.table, target, cancel).await?,
+                Some(target) if rounds <= SINGLE_WAITS => {
+                    held = take_contended(session, self.table, target, cancel).await?
+                }
                 Some(target) => drop(take(session, &mut held, self.table, target, cancel).await?),
                 None => {}
             }
@@ -321,24 +417,49 @@ pub(crate) async fn selected_rows(
                 continue;
             }
             let waits = !clause.nowait && !clause.skips_locked;
-            if !SelectedLocks::of(&point, clause, &found)?.acquire(session, locks, waits, cancel).await? {
+            if !SelectedLocks::of(&point, clause, &found)?
+                .acquire(session, locks, waits, cancel)
+                .await?
+            {
                 if clause.nowait {
                     return Err(not_available(session, "row in relation", relation));
                 }
                 let mut taken = Vec::new();
                 for row in 0..keys.len() {
-                    taken.push(!SelectedLocks::of(&point, clause, &found.slice(row, 1))?.acquire(session, locks, false, cancel).await?);
+                    taken.push(
+                        !SelectedLocks::of(&point, clause, &found.slice(row, 1))?
+                            .acquire(session, locks, false, cancel)
+                            .await?,
+                    );
                 }
-                skipped.push((relation, arrow::compute::filter_record_batch(&found, &BooleanArray::from(taken))?));
+                skipped.push((
+                    relation,
+                    arrow::compute::filter_record_batch(&found, &BooleanArray::from(taken))?,
+                ));
                 continue 'again;
             }
             own.extend(new.iter().flatten().map(|key| (number, key.to_vec())));
             if clause.mode == RowLockMode::KeyShare && isolation::has_snapshot(session) {
-                cancel.race(isolation::check_keys_unchanged(&point, &query::latest(session, &[relation])?, relation, &new)).await?;
+                cancel
+                    .race(isolation::check_keys_unchanged(
+                        &point,
+                        &query::latest(session, &[relation])?,
+                        relation,
+                        &new,
+                    ))
+                    .await?;
                 continue;
             }
             isolation::check_unchanged(session, relation, &new, cancel).await?;
-            if !cancel.race(are_unchanged(&point, &query::latest(session, &[relation])?, relation, Some(&new))).await? {
+            if !cancel
+                .race(are_unchanged(
+                    &point,
+                    &query::latest(session, &[relation])?,
+                    relation,
+                    Some(&new),
+                ))
+                .await?
+            {
                 isolation::refuse_concurrent_update(session)?;
                 continue 'again;
             }

@@ -35,7 +35,11 @@ pub(crate) enum CommitLevel {
 
 impl CommitLevel {
     pub fn of(session: &Session) -> Self {
-        if session.variables.get("synchronous_commit") == Some("off") { Self::Visible } else { Self::Durable }
+        if session.variables.get("synchronous_commit") == Some("off") {
+            Self::Visible
+        } else {
+            Self::Durable
+        }
     }
 }
 
@@ -72,19 +76,27 @@ impl CommitRequest {
         let tables: Vec<ObjectId> = self.rows.iter().map(|(table, _)| *table).collect();
         // Differences pass first, all at once. A swapped relation itself is complete by then, but its dependents are not.
         let rewired = |change: &CatalogChange| match change {
-            CatalogChange::Rewire { relation, .. } if !before.input_differences(&after, relation.id).is_empty() => Some(relation.id),
+            CatalogChange::Rewire { relation, .. }
+                if !before.input_differences(&after, relation.id).is_empty() =>
+            {
+                Some(relation.id)
+            }
             _ => None,
         };
         let differing = after.with_dependents(self.catalog_changes.iter().filter_map(rewired));
         let changing = after.with_dependents(differing.iter().chain(&tables).copied());
-        let early = after.temporal_lookups(&differing).into_iter().find(|lookup| changing.contains(&lookup.table));
-        let view = match early.map_or_else(|| after.lookup_order(&tables), |lookup| Err(lookup.view)) {
-            Err(view) => &after.relations[&view].name,
-            Ok(order) => {
-                self.rows.sort_by_key(|(table, _)| order.iter().position(|id| id == table));
-                return Ok(None);
-            }
-        };
+        let early = after
+            .temporal_lookups(&differing)
+            .into_iter()
+            .find(|lookup| changing.contains(&lookup.table));
+        let view =
+            match early.map_or_else(|| after.lookup_order(&tables), |lookup| Err(lookup.view)) {
+                Err(view) => &after.relations[&view].name,
+                Ok(order) => {
+                    self.rows.sort_by_key(|(table, _)| order.iter().position(|id| id == table));
+                    return Ok(None);
+                }
+            };
         let explained = |error: Error| {
             error
                 .with_detail(format!("The transaction changes both sides of a temporal join in \"{view}\", so it cannot spill."))
@@ -95,7 +107,12 @@ impl CommitRequest {
             let Some(spilled) = self.spilled.remove(table) else { continue };
             let mut parts = spilled.into_parts(1);
             while let Some(part) = parts.try_next().await? {
-                let bytes: usize = part.inserts.iter().chain(&part.changes).map(|chunk| slice_bytes(chunk.batch())).sum();
+                let bytes: usize = part
+                    .inserts
+                    .iter()
+                    .chain(&part.changes)
+                    .map(|chunk| slice_bytes(chunk.batch()))
+                    .sum();
                 memory.resize(memory.bytes() + bytes).map_err(explained)?;
                 changes.inserts.extend(part.inserts);
                 changes.changes.extend(part.changes);
@@ -106,12 +123,26 @@ impl CommitRequest {
     }
 
     /// Commits and waits as its level says. Returns the epoch of its rows. Once they are in an epoch, only the waiting can be cancelled.
-    pub async fn commit(mut self, session: &Session, cancel: &CancelToken) -> Result<Option<Epoch>> {
-        let mut jobs: BTreeSet<JobId> =
-            self.rows.iter().map(|(table, _)| JobId::from(*table)).chain(self.restarted.iter().copied()).collect();
+    pub async fn commit(
+        mut self,
+        session: &Session,
+        cancel: &CancelToken,
+    ) -> Result<Option<Epoch>> {
+        let mut jobs: BTreeSet<JobId> = self
+            .rows
+            .iter()
+            .map(|(table, _)| JobId::from(*table))
+            .chain(self.restarted.iter().copied())
+            .collect();
         if !self.catalog_changes.is_empty() {
-            crate::ddl::staging::stamp_added_columns(&session.frontend.catalog(), &mut self.catalog_changes);
-            jobs.extend(crate::ddl::staging::swapped_jobs(&session.frontend.catalog(), &self.catalog_changes));
+            crate::ddl::staging::stamp_added_columns(
+                &session.frontend.catalog(),
+                &mut self.catalog_changes,
+            );
+            jobs.extend(crate::ddl::staging::swapped_jobs(
+                &session.frontend.catalog(),
+                &self.catalog_changes,
+            ));
         }
         if jobs.is_empty() && self.catalog_changes.is_empty() {
             return Ok(None);
@@ -120,13 +151,18 @@ impl CommitRequest {
             cancel.check_deadline()?;
         }
         let mut memory = None;
-        if !self.spilled.is_empty() || may_have_large_difference(&session.frontend, &self.catalog_changes) {
+        if !self.spilled.is_empty()
+            || may_have_large_difference(&session.frontend, &self.catalog_changes)
+        {
             memory = cancel.race(Box::pin(self.order_for_lookups(session))).await?;
         }
-        self.rows
-            .iter_mut()
-            .for_each(|(_, changes)| changes.is_asynchronous = self.level == CommitLevel::Visible && self.spilled.is_empty());
-        let sent_rows = self.rows.first().map(|(table, _)| AbandonedCommit::Rows { table: *table, started: clock::now() });
+        self.rows.iter_mut().for_each(|(_, changes)| {
+            changes.is_asynchronous = self.level == CommitLevel::Visible && self.spilled.is_empty()
+        });
+        let sent_rows = self
+            .rows
+            .first()
+            .map(|(table, _)| AbandonedCommit::Rows { table: *table, started: clock::now() });
         let mut submission = CommitSubmission {
             session,
             request: self,
@@ -138,22 +174,43 @@ impl CommitRequest {
         let committed = async {
             if jobs.is_empty() {
                 let changes = std::mem::take(&mut submission.request.catalog_changes);
-                return session.frontend.coordinator().change_catalog(CatalogChange::Batch(changes)).await.map(|()| None);
+                return session
+                    .frontend
+                    .coordinator()
+                    .change_catalog(CatalogChange::Batch(changes))
+                    .await
+                    .map(|()| None);
             }
             let receipt = with_retries(&mut submission, cancel).await?;
-            if let Some(token) = submission.gate.filter(|_| !submission.request.spilled.is_empty()) {
+            if let Some(token) = submission.gate.filter(|_| !submission.request.spilled.is_empty())
+            {
                 return Box::pin(submission.commit_spilled(token, cancel)).await;
             }
-            submission.wait(&receipt, cancel).await.map(|()| (!receipt.jobs.is_empty()).then_some(receipt.epoch))
+            submission
+                .wait(&receipt, cancel)
+                .await
+                .map(|()| (!receipt.jobs.is_empty()).then_some(receipt.epoch))
         };
         let result = committed.await;
-        let proves_rollback = |error: &Error| error.kind() == ErrorKind::User || error.sqlstate() == SqlState::SERIALIZATION_FAILURE;
+        let proves_rollback = |error: &Error| {
+            error.kind() == ErrorKind::User || error.sqlstate() == SqlState::SERIALIZATION_FAILURE
+        };
         if result.as_ref().err().is_none_or(proves_rollback) {
             submission.request.locks = None;
         }
         // An open gate is aborted.
-        let is_unknown = |error: &Error| error.kind() == ErrorKind::Cancelled && error.hint().is_none() && submission.gate.is_none();
-        let result = result.map_err(|error| if is_unknown(&error) { error.with_hint("The change may still be committed.") } else { error });
+        let is_unknown = |error: &Error| {
+            error.kind() == ErrorKind::Cancelled
+                && error.hint().is_none()
+                && submission.gate.is_none()
+        };
+        let result = result.map_err(|error| {
+            if is_unknown(&error) {
+                error.with_hint("The change may still be committed.")
+            } else {
+                error
+            }
+        });
         result.map_err(|error| with_cause(session, &jobs, error))
     }
 }
@@ -164,9 +221,16 @@ fn rewires(changes: &[CatalogChange]) -> bool {
 
 fn may_have_large_difference(frontend: &Frontend, changes: &[CatalogChange]) -> bool {
     let store = frontend.serving().store();
-    let swapped = changes.iter().flat_map(|change| if let CatalogChange::Supersede { pairs } = change { pairs.as_slice() } else { &[] });
-    let mut tables = swapped.flat_map(|(old, new)| [old, new]).filter_map(|id| frontend.catalog().relations.get(id)?.table);
-    rewires(changes) && tables.any(|table| store.snapshot().version().estimated_memory(table) > store.spill_bytes() / 2)
+    let swapped = changes.iter().flat_map(|change| {
+        if let CatalogChange::Supersede { pairs } = change { pairs.as_slice() } else { &[] }
+    });
+    let mut tables = swapped
+        .flat_map(|(old, new)| [old, new])
+        .filter_map(|id| frontend.catalog().relations.get(id)?.table);
+    rewires(changes)
+        && tables.any(|table| {
+            store.snapshot().version().estimated_memory(table) > store.spill_bytes() / 2
+        })
 }
 
 /// A request on its way.
@@ -185,11 +249,15 @@ struct CommitSubmission<'a> {
 impl Drop for CommitSubmission<'_> {
     fn drop(&mut self) {
         if let Some(locks) = self.request.locks.take() {
-            self.gate.map_or(self.if_abandoned, AbandonedCommit::Gated).hold_locks(self.session, locks);
+            self.gate
+                .map_or(self.if_abandoned, AbandonedCommit::Gated)
+                .hold_locks(self.session, locks);
         }
         if let Some(token) = self.gate {
             let coordinator = self.session.frontend.coordinator().clone();
-            spawn::task("end of a commit", async move { coordinator.request(MetaRequest::CloseGate { token, changes: None }).await });
+            spawn::task("end of a commit", async move {
+                coordinator.request(MetaRequest::CloseGate { token, changes: None }).await
+            });
         }
     }
 }
@@ -201,25 +269,45 @@ impl Retryable for CommitSubmission<'_> {
         let (coordinator, request) = (self.session.frontend.coordinator(), &mut self.request);
         let is_gated = request.is_gated();
         if self.jobs.len() > 1 && !is_gated {
-            cancel.race(coordinator.request(MetaRequest::Colocate { jobs: self.jobs.clone() })).await?;
+            cancel
+                .race(coordinator.request(MetaRequest::Colocate { jobs: self.jobs.clone() }))
+                .await?;
         }
         let spills = !request.spilled.is_empty()
-            || !self.is_indivisible && may_have_large_difference(&self.session.frontend, &request.catalog_changes);
+            || !self.is_indivisible
+                && may_have_large_difference(&self.session.frontend, &request.catalog_changes);
         if (spills || !request.catalog_changes.is_empty()) && !is_gated {
             let token = *self.gate.get_or_insert_with(random::next_u64);
-            let rewiring = if rewires(&request.catalog_changes) { request.catalog_changes.clone() } else { Vec::new() };
-            let open = MetaRequest::OpenGate { token, jobs: self.jobs.clone(), restarts: !request.restarted.is_empty(), rewiring, spills };
-            let MetaReply::Generations(generations) = cancel.race(coordinator.request(open)).await? else {
+            let rewiring = if rewires(&request.catalog_changes) {
+                request.catalog_changes.clone()
+            } else {
+                Vec::new()
+            };
+            let open = MetaRequest::OpenGate {
+                token,
+                jobs: self.jobs.clone(),
+                restarts: !request.restarted.is_empty(),
+                rewiring,
+                spills,
+            };
+            let MetaReply::Generations(generations) =
+                cancel.race(coordinator.request(open)).await?
+            else {
                 return Err(Error::internal("meta opened a gate without generations"));
             };
             for (table, changes) in &mut request.rows {
-                changes.generation = generations.iter().find(|(job, _)| *job == JobId::from(*table)).map(|(_, generation)| *generation);
+                changes.generation = generations
+                    .iter()
+                    .find(|(job, _)| *job == JobId::from(*table))
+                    .map(|(_, generation)| *generation);
             }
             fail_point("rows")?;
         }
         match &mut request.locks {
             _ if request.rows.is_empty() => Ok(WriteReceipt::default()),
-            Some(locks) => cancel.race(locks.write(request.rows.clone(), &**self.session.frontend.dml())).await,
+            Some(locks) => {
+                cancel.race(locks.write(request.rows.clone(), &**self.session.frontend.dml())).await
+            }
             None => cancel.race(self.session.frontend.dml().write(request.rows.clone())).await,
         }
     }
@@ -247,7 +335,12 @@ impl CommitSubmission<'_> {
         let commit = async {
             let epoch = cancel.race(self.write_parts()).await?;
             fail_point("catalog")?;
-            coordinator.request(MetaRequest::CloseGate { token, changes: Some(std::mem::take(&mut self.request.catalog_changes)) }).await?;
+            coordinator
+                .request(MetaRequest::CloseGate {
+                    token,
+                    changes: Some(std::mem::take(&mut self.request.catalog_changes)),
+                })
+                .await?;
             self.gate = None;
             Ok(epoch)
         };
@@ -265,7 +358,9 @@ impl CommitSubmission<'_> {
             let Some(changes) = spilled.remove(&table) else { continue };
             // Each dependent may hold a copy of a part.
             let copies = self.session.frontend.catalog().with_dependents([table]).len() + 1;
-            let mut parts = changes.into_parts((self.session.frontend.serving().store().spill_bytes() / copies).max(1));
+            let mut parts = changes.into_parts(
+                (self.session.frontend.serving().store().spill_bytes() / copies).max(1),
+            );
             while let Some(part) = parts.try_next().await? {
                 let part = DmlChanges { generation, watermark: watermark.clone(), ..part };
                 epoch = Some(self.session.frontend.dml().write(vec![(table, part)]).await?.epoch);
@@ -278,7 +373,10 @@ impl CommitSubmission<'_> {
     async fn wait(&mut self, receipt: &WriteReceipt, cancel: &CancelToken) -> Result<()> {
         let (frontend, epoch) = (&self.session.frontend, receipt.epoch);
         if let Some(LockGuard::Local(_)) = self.request.locks {
-            frontend.serving().locks().record(WrittenRows::of(&frontend.catalog(), &self.request.rows), receipt);
+            frontend
+                .serving()
+                .locks()
+                .record(WrittenRows::of(&frontend.catalog(), &self.request.rows), receipt);
         }
         self.request.rows.clear();
         if let Some(token) = self.gate {
@@ -286,8 +384,14 @@ impl CommitSubmission<'_> {
             let changes = std::mem::take(&mut self.request.catalog_changes);
             // A difference takes as long as its rows need.
             let has_difference = rewires(&changes);
-            let closing = frontend.coordinator().request(MetaRequest::CloseGate { token, changes: Some(changes) });
-            if has_difference { closing.await } else { within_commit_timeout(frontend, closing).await }?;
+            let closing = frontend
+                .coordinator()
+                .request(MetaRequest::CloseGate { token, changes: Some(changes) });
+            if has_difference {
+                closing.await
+            } else {
+                within_commit_timeout(frontend, closing).await
+            }?;
             self.gate = None;
             return Ok(());
         }
@@ -296,22 +400,40 @@ impl CommitSubmission<'_> {
         if self.request.level == CommitLevel::Visible {
             frontend.asynchronous_commits().add(receipt);
         }
-        cancel.race(within_commit_timeout(frontend, frontend.coordinator().wait_collected(job, generation, epoch))).await?;
+        cancel
+            .race(within_commit_timeout(
+                frontend,
+                frontend.coordinator().wait_collected(job, generation, epoch),
+            ))
+            .await?;
         self.request.locks = self.request.locks.take().map(LockGuard::without_row_locks);
         match self.request.level {
             CommitLevel::Visible => Ok(()),
             CommitLevel::Durable => {
-                cancel.race(within_commit_timeout(frontend, frontend.coordinator().wait_committed(job, generation, epoch))).await
+                cancel
+                    .race(within_commit_timeout(
+                        frontend,
+                        frontend.coordinator().wait_committed(job, generation, epoch),
+                    ))
+                    .await
             }
         }
     }
 }
 
-pub(super) async fn within_commit_timeout<T>(frontend: &Frontend, commit: impl Future<Output = Result<T>>) -> Result<T> {
+pub(super) async fn within_commit_timeout<T>(
+    frontend: &Frontend,
+    commit: impl Future<Output = Result<T>>,
+) -> Result<T> {
     let timeout = frontend.limits().commit_timeout;
     clock::timeout(timeout, commit).await.unwrap_or_else(|| {
-        Err(Error::cancelled(format!("the change was not committed within {} s", timeout.as_secs()))
-            .with_hint("It may still be committed. eddy_catalog.barriers shows what the checkpoints wait for."))
+        Err(Error::cancelled(format!(
+            "the change was not committed within {} s",
+            timeout.as_secs()
+        ))
+        .with_hint(
+            "It may still be committed. eddy_catalog.barriers shows what the checkpoints wait for.",
+        ))
     })
 }
 
@@ -322,7 +444,9 @@ fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error 
         return crate::run::failures::of_jobs(session, &tables, error);
     }
     match jobs.iter().find_map(|job| session.frontend.last_error(*job, session.user())) {
-        Some(reason) if error.kind() == ErrorKind::Cancelled => error.with_detail(format!("What keeps it: {reason}")),
+        Some(reason) if error.kind() == ErrorKind::Cancelled => {
+            error.with_detail(format!("What keeps it: {reason}"))
+        }
         Some(reason) => error.with_detail(reason),
         None => error,
     }
@@ -343,9 +467,18 @@ impl AsynchronousCommits {
 }
 
 /// Waits until the asynchronous commits into some tables are durable or rolled back.
-pub(crate) async fn settle_asynchronous(frontend: &Frontend, is_needed: impl Fn(ObjectId) -> bool, cancel: &CancelToken) -> Result<()> {
+pub(crate) async fn settle_asynchronous(
+    frontend: &Frontend,
+    is_needed: impl Fn(ObjectId) -> bool,
+    cancel: &CancelToken,
+) -> Result<()> {
     let commits = &frontend.asynchronous_commits().0;
-    let needed: Vec<_> = commits.lock().iter().filter(|(job, _)| is_needed((**job).into())).map(|(job, last)| (*job, *last)).collect();
+    let needed: Vec<_> = commits
+        .lock()
+        .iter()
+        .filter(|(job, _)| is_needed((**job).into()))
+        .map(|(job, last)| (*job, *last))
+        .collect();
     for (job, (generation, epoch)) in needed {
         match cancel.race(frontend.coordinator().wait_committed(job, generation, epoch)).await {
             Err(error) if error.kind() == ErrorKind::Cancelled => return Err(error),

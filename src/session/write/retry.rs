@@ -56,7 +56,10 @@ pub(crate) trait Retryable {
     async fn retry_reason(&mut self, error: &Error) -> Option<RetryReason>;
 }
 
-pub(crate) async fn with_retries<R: Retryable>(work: &mut R, cancel: &CancelToken) -> Result<R::Output> {
+pub(crate) async fn with_retries<R: Retryable>(
+    work: &mut R,
+    cancel: &CancelToken,
+) -> Result<R::Output> {
     let mut retries = [0; RetryReason::DomainSplit as usize + 1];
     loop {
         let error = match work.attempt(cancel).await {
@@ -79,14 +82,19 @@ pub(crate) struct StatementStart {
 
 impl StatementStart {
     pub fn new(session: &Session, catalog_version: u64) -> Self {
-        StatementStart { catalog_version, progress: (session.transaction.writes(), session.view.len()) }
+        StatementStart {
+            catalog_version,
+            progress: (session.transaction.writes(), session.view.len()),
+        }
     }
 
     pub async fn allows(&self, session: &Session, reason: RetryReason) -> bool {
         match reason {
             RetryReason::SourceIncomplete => true,
             RetryReason::JobRestarted | RetryReason::DomainSplit => !session.transaction.is_open(),
-            RetryReason::DefinitionChanged => Self::new(session, 0).progress == self.progress && self.is_outdated(session).await,
+            RetryReason::DefinitionChanged => {
+                Self::new(session, 0).progress == self.progress && self.is_outdated(session).await
+            }
         }
     }
 

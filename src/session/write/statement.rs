@@ -14,7 +14,8 @@ use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::write::conflict::{self, InsertRequest, OnConflict};
 use eddyline_serving::write::keys::KeySpec;
 use eddyline_serving::write::rows::{
-    all_touched, altered, are_unchanged, compute, from_rows, touched, with_row_id, without_redundant_deletes,
+    all_touched, altered, are_unchanged, compute, from_rows, touched, with_row_id,
+    without_redundant_deletes,
 };
 use eddyline_serving::write::statement_rows::StatementRows;
 use eddyline_serving::write::versions::key_hashes;
@@ -34,7 +35,8 @@ pub(crate) async fn run(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     session.check_table_writable(dml.relation, dml.kind.command())?;
-    let is_own = session.isolation() >= IsolationLevel::RepeatableRead && session.begin_autocommit();
+    let is_own =
+        session.isolation() >= IsolationLevel::RepeatableRead && session.begin_autocommit();
     let done = run_once(session, dml, parameters, cancel).await;
     let (outcome, epoch) = commit::end_autocommit(session, is_own, done, cancel).await?;
     Ok(StatementOutcome { epoch: epoch.or(outcome.epoch), ..outcome })
@@ -62,17 +64,31 @@ pub(crate) fn request<'a>(
     }
 }
 
-async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[ArrayRef], cancel: &CancelToken) -> Result<StatementOutcome> {
+async fn run_once(
+    session: &mut Session,
+    dml: &DmlStatement,
+    parameters: &[ArrayRef],
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     let mut reads = dml.reads.clone();
     reads.extend((!reads.contains(&dml.relation)).then_some(dml.relation));
-    let (serving, numbers, mut held) = (session.frontend.serving().clone(), session.numbers.clone(), locks::none(session));
+    let (serving, numbers, mut held) =
+        (session.frontend.serving().clone(), session.numbers.clone(), locks::none(session));
     locks::depend_on(session, &reads);
     let mut has_table_lock = false;
     for attempt in 0..ATTEMPTS {
         // A change is computed from the newest rows, whatever the session's freshness is.
         let point = match dml.kind {
             _ if !dml.locking.is_empty() => {
-                Box::pin(locks::selected_rows(session, &dml.locking, &reads, parameters, &mut held, cancel)).await?
+                Box::pin(locks::selected_rows(
+                    session,
+                    &dml.locking,
+                    &reads,
+                    parameters,
+                    &mut held,
+                    cancel,
+                ))
+                .await?
             }
             DmlKind::Insert => query::pin(session, &reads, cancel).await?,
             DmlKind::Update | DmlKind::Delete => query::pin_newest(session, &reads, cancel).await?,
@@ -80,11 +96,19 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
         let (relation, desc) = point.relation(dml.relation)?;
         let mut request = request(dml, &numbers, parameters, cancel);
         if let Some(short) = &dml.short {
-            request.short = Some((short.read.as_ref().map(|lookup| query::read_of(lookup, parameters)).transpose()?, &*short.exprs));
+            request.short = Some((
+                short.read.as_ref().map(|lookup| query::read_of(lookup, parameters)).transpose()?,
+                &*short.exprs,
+            ));
         }
-        let parts = cancel.race(serving.statement_rows(&point, &request, bulk::part_bytes(session))).await?;
+        let parts = cancel
+            .race(serving.statement_rows(&point, &request, bulk::part_bytes(session)))
+            .await?;
         if parts.has_more() {
-            if dml.kind != DmlKind::Insert && !isolation::has_snapshot(session) && !std::mem::replace(&mut has_table_lock, true) {
+            if dml.kind != DmlKind::Insert
+                && !isolation::has_snapshot(session)
+                && !std::mem::replace(&mut has_table_lock, true)
+            {
                 let waited = locks::rows(session, &mut held, relation.id, None, cancel).await?;
                 if waited || !is_current(session, &point, relation.id, None, cancel).await? {
                     continue;
@@ -92,23 +116,46 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
             }
             let warnings = query::stale_warnings(&point, &reads);
             drop(point);
-            return Ok(Box::pin(run_in_parts(session, &relation, dml, &request, parts, held)).await?.with_notices(warnings));
+            return Ok(Box::pin(run_in_parts(session, &relation, dml, &request, parts, held))
+                .await?
+                .with_notices(warnings));
         }
         let rows = parts.rows;
-        let done = if dml.kind == DmlKind::Insert && (dml.conflict.is_some() || !session.overwrites(&relation)) {
+        let done = if dml.kind == DmlKind::Insert
+            && (dml.conflict.is_some() || !session.overwrites(&relation))
+        {
             let arbiters = arbiters(point.catalog(), &relation, dml.conflict.as_ref())?;
-            let (on_conflict, returning) = (on_conflict(dml.conflict.as_ref(), &arbiters), request.returning);
-            let insertion = InsertRequest { on_conflict, parameters, returning, ..insertion(session, &relation, &rows, cancel) };
+            let (on_conflict, returning) =
+                (on_conflict(dml.conflict.as_ref(), &arbiters), request.returning);
+            let insertion = InsertRequest {
+                on_conflict,
+                parameters,
+                returning,
+                ..insertion(session, &relation, &rows, cancel)
+            };
             Box::pin(resolve(session, &relation, insertion, &mut held)).await?
         } else {
             let done = cancel.race(compute(&point, &request, rows)).await?;
             let keys = touched(&relation, &desc, &done.changes)?;
             let needs_locks = !done.changes.is_empty() || session.transaction.is_open();
-            let waited = needs_locks && lock_written(session, &mut held, &relation, &done.changes, keys.as_ref(), cancel).await?;
+            let waited = needs_locks
+                && lock_written(
+                    session,
+                    &mut held,
+                    &relation,
+                    &done.changes,
+                    keys.as_ref(),
+                    cancel,
+                )
+                .await?;
             // Rows computed under a table lock need no recheck. Snapshot transactions are checked when their rows are buffered.
-            let is_true = dml.kind == DmlKind::Insert || isolation::has_snapshot(session) || has_table_lock;
+            let is_true =
+                dml.kind == DmlKind::Insert || isolation::has_snapshot(session) || has_table_lock;
             has_table_lock |= keys.is_none();
-            if !is_true && (waited || !is_current(session, &point, relation.id, keys.as_ref(), cancel).await?) {
+            if !is_true
+                && (waited
+                    || !is_current(session, &point, relation.id, keys.as_ref(), cancel).await?)
+            {
                 continue;
             }
             if let Some(names) = locks::of_removal(&point, relation.id, &done.changes)?
@@ -118,9 +165,22 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
                 // The holder may go on to update the rows, so they are not locked during the wait.
                 (held, has_table_lock) = (locks::none(session), false);
                 if attempt < locks::SINGLE_WAITS {
-                    Box::pin(locks::take_contended(session, relation.id, LockTarget::Exclusive(&names), cancel)).await?;
+                    Box::pin(locks::take_contended(
+                        session,
+                        relation.id,
+                        LockTarget::Exclusive(&names),
+                        cancel,
+                    ))
+                    .await?;
                 } else {
-                    Box::pin(locks::take(session, &mut held, relation.id, LockTarget::Exclusive(&names), cancel)).await?;
+                    Box::pin(locks::take(
+                        session,
+                        &mut held,
+                        relation.id,
+                        LockTarget::Exclusive(&names),
+                        cancel,
+                    ))
+                    .await?;
                 }
                 continue;
             }
@@ -129,11 +189,16 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
         let warnings = query::stale_warnings(&point, &reads);
         // It shares the transaction's changes, which would have to be copied.
         drop(point);
-        let (epoch, tag) =
-            (write(session, &relation, done.changes, held, cancel).await?, CommandTag::Affected(dml.kind.command(), done.affected));
+        let (epoch, tag) = (
+            write(session, &relation, done.changes, held, cancel).await?,
+            CommandTag::Affected(dml.kind.command(), done.affected),
+        );
         return Ok(done
             .returning
-            .map_or_else(|| StatementOutcome::done(tag.clone()), |rows| StatementOutcome::batch(tag.clone(), rows))
+            .map_or_else(
+                || StatementOutcome::done(tag.clone()),
+                |rows| StatementOutcome::batch(tag.clone(), rows),
+            )
             .at(epoch)
             .with_notices(warnings));
     }
@@ -152,24 +217,44 @@ async fn run_in_parts(
     session.transaction.keep(held);
     let write = async {
         let is_plain_insert = dml.kind == DmlKind::Insert && dml.conflict.is_none();
-        let write = BulkWrite::begin(session, table, is_plain_insert, WriteChecks::All, request.cancel).await?;
+        let write =
+            BulkWrite::begin(session, table, is_plain_insert, WriteChecks::All, request.cancel)
+                .await?;
         write.run(session, request, dml.conflict.as_ref(), parts).await
     };
     let written = write.await;
-    let (BulkOutcome { affected, returned }, epoch) = commit::end_autocommit(session, is_own, written, request.cancel).await?;
+    let (BulkOutcome { affected, returned }, epoch) =
+        commit::end_autocommit(session, is_own, written, request.cancel).await?;
     let tag = CommandTag::Affected(dml.kind.command(), affected);
     let outcome = match request.returning {
-        Some((_, schema)) => StatementOutcome { rows: returned, ..StatementOutcome::batch(tag, RecordBatch::new_empty(schema.clone())) },
+        Some((_, schema)) => StatementOutcome {
+            rows: returned,
+            ..StatementOutcome::batch(tag, RecordBatch::new_empty(schema.clone()))
+        },
         None => StatementOutcome::done(tag),
     };
     Ok(outcome.at(epoch))
 }
 
 /// The session's INSERT of some rows, without clauses.
-pub(crate) fn insertion<'a>(session: &Session, table: &Relation, rows: &'a RecordBatch, cancel: &'a CancelToken) -> InsertRequest<'a> {
+pub(crate) fn insertion<'a>(
+    session: &Session,
+    table: &Relation,
+    rows: &'a RecordBatch,
+    cancel: &'a CancelToken,
+) -> InsertRequest<'a> {
     let on_duplicate = session.on_duplicate(table);
     let may_replace = session.may_replace(table);
-    InsertRequest { table: table.id, rows, on_conflict: None, on_duplicate, may_replace, parameters: &[], returning: None, cancel }
+    InsertRequest {
+        table: table.id,
+        rows,
+        on_conflict: None,
+        on_duplicate,
+        may_replace,
+        parameters: &[],
+        returning: None,
+        cancel,
+    }
 }
 
 async fn is_current(
@@ -191,7 +276,11 @@ async fn lock_written(
     keys: Option<&BinaryArray>,
     cancel: &CancelToken,
 ) -> Result<bool> {
-    if keys.is_some() || !changes.changes.is_empty() || session.transaction.is_open() || session.frontend.catalog().has_constraints(table) {
+    if keys.is_some()
+        || !changes.changes.is_empty()
+        || session.transaction.is_open()
+        || session.frontend.catalog().has_constraints(table)
+    {
         return locks::rows(session, held, table.id, keys, cancel).await;
     }
     let desc = query::latest(session, &[])?.relation(table.id)?.1;
@@ -203,13 +292,23 @@ async fn lock_written(
 impl Session {
     /// What an INSERT into a table does with an existing primary key.
     pub(crate) fn on_duplicate(&self, table: &Relation) -> OnDuplicate {
-        let is_error = table.has_primary_key() && self.variables.get("on_duplicate_key") == Some("error");
-        table.rules.on_duplicate.unwrap_or(if is_error { OnDuplicate::Error } else { OnDuplicate::Overwrite })
+        let is_error =
+            table.has_primary_key() && self.variables.get("on_duplicate_key") == Some("error");
+        table.rules.on_duplicate.unwrap_or(if is_error {
+            OnDuplicate::Error
+        } else {
+            OnDuplicate::Overwrite
+        })
     }
 
     /// Whether the user's INSERT may replace a row of a table.
     pub(crate) fn may_replace(&self, table: &Relation) -> bool {
-        !table.has_primary_key() || self.view.stored().has_privilege(self.user(), Privilege::Update, &PrivilegeObject::Relation(table.id))
+        !table.has_primary_key()
+            || self.view.stored().has_privilege(
+                self.user(),
+                Privilege::Update,
+                &PrivilegeObject::Relation(table.id),
+            )
     }
 
     /// Whether an INSERT into a table need not read the stored rows.
@@ -219,37 +318,68 @@ impl Session {
 }
 
 /// The keys of an ON CONFLICT clause.
-pub(super) fn arbiters(catalog: &Catalog, table: &Relation, conflict: Option<&ConflictClause>) -> Result<Vec<KeySpec>> {
-    let spec = |id: &ObjectId| match catalog.relations.get(id).ok_or_else(|| altered(table))?.index.as_ref() {
+pub(super) fn arbiters(
+    catalog: &Catalog,
+    table: &Relation,
+    conflict: Option<&ConflictClause>,
+) -> Result<Vec<KeySpec>> {
+    let spec = |id: &ObjectId| match catalog
+        .relations
+        .get(id)
+        .ok_or_else(|| altered(table))?
+        .index
+        .as_ref()
+    {
         Some(index) => Ok(KeySpec::of_index(*id, index)),
         None => Ok(KeySpec::of_columns(table.id, &table.key)),
     };
     conflict.iter().flat_map(|conflict| &conflict.arbiters).map(spec).collect()
 }
 
-pub(super) fn on_conflict<'a>(conflict: Option<&'a ConflictClause>, arbiters: &'a [KeySpec]) -> Option<OnConflict<'a>> {
-    conflict.map(|conflict| OnConflict { arbiters, update: conflict.update.as_deref(), filter: conflict.filter.as_ref() })
+pub(super) fn on_conflict<'a>(
+    conflict: Option<&'a ConflictClause>,
+    arbiters: &'a [KeySpec],
+) -> Option<OnConflict<'a>> {
+    conflict.map(|conflict| OnConflict {
+        arbiters,
+        update: conflict.update.as_deref(),
+        filter: conflict.filter.as_ref(),
+    })
 }
 
 /// An INSERT that depends on what is stored: with its keys locked, the newest rows decide.
-pub(super) async fn resolve(session: &Session, table: &Relation, insertion: InsertRequest<'_>, held: &mut LockGuard) -> Result<DmlRows> {
+pub(super) async fn resolve(
+    session: &Session,
+    table: &Relation,
+    insertion: InsertRequest<'_>,
+    held: &mut LockGuard,
+) -> Result<DmlRows> {
     let (cancel, rows) = (insertion.cancel, with_row_id(table, insertion.rows)?);
     let desc = query::latest(session, &[table.id])?.relation(table.id)?.1;
-    let mut locked =
-        if table.has_primary_key() { eddyline_serving::write::changes::keys_of(&desc, &rows)? } else { BinaryArray::new_null(0) };
+    let mut locked = if table.has_primary_key() {
+        eddyline_serving::write::changes::keys_of(&desc, &rows)?
+    } else {
+        BinaryArray::new_null(0)
+    };
     locks::rows(session, held, table.id, Some(&locked), cancel).await?;
     let primary = KeySpec::of_columns(table.id, &table.key);
-    for spec in insertion.on_conflict.iter().flat_map(|on| on.arbiters).filter(|spec| spec.id != primary.id) {
+    for spec in
+        insertion.on_conflict.iter().flat_map(|on| on.arbiters).filter(|spec| spec.id != primary.id)
+    {
         locks::values(session, held, spec, &[&spec.values(&rows)?], true, cancel).await?;
     }
     if insertion.on_conflict.is_some() {
         isolation::check_unchanged(session, table.id, &locked, cancel).await?;
     }
     loop {
-        let point = query::latest(session, &[table.id])?.logged(session.transaction.read_log.clone());
+        let point =
+            query::latest(session, &[table.id])?.logged(session.transaction.read_log.clone());
         let done = cancel.race(conflict::resolve(&point, insertion)).await?;
         // It may change rows with other primary keys than the new ones, or move rows to such keys.
-        let (touched, known) = (all_touched(table, &desc, &done.changes)?, locked.iter().collect::<std::collections::HashSet<_>>());
+        let (touched, known) = (
+            all_touched(table, &desc, &done.changes)?,
+            locked.iter().collect::<std::collections::HashSet<_>>(),
+        );
         if touched.iter().all(|key| known.contains(&key)) {
             locks::removal(session, held, table.id, &done.changes, cancel).await?;
             return Ok(done);
@@ -272,23 +402,38 @@ pub(crate) async fn insert(
         query::pin(session, &[table.id], cancel).await?;
     }
     let (mut held, on_duplicate) = (locks::none(session), session.on_duplicate(table));
-    let done = if on_duplicate == OnDuplicate::Overwrite && (may_replace || !table.has_primary_key()) {
-        let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
-        let keys = touched(table, &query::latest(session, &[table.id])?.relation(table.id)?.1, &done.changes)?;
-        lock_written(session, &mut held, table, &done.changes, keys.as_ref(), cancel).await?;
-        done
-    } else {
-        let insertion =
-            InsertRequest { table: table.id, rows, on_conflict: None, on_duplicate, may_replace, parameters: &[], returning: None, cancel };
-        resolve(session, table, insertion, &mut held).await?
-    };
+    let done =
+        if on_duplicate == OnDuplicate::Overwrite && (may_replace || !table.has_primary_key()) {
+            let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
+            let keys = touched(
+                table,
+                &query::latest(session, &[table.id])?.relation(table.id)?.1,
+                &done.changes,
+            )?;
+            lock_written(session, &mut held, table, &done.changes, keys.as_ref(), cancel).await?;
+            done
+        } else {
+            let insertion = InsertRequest {
+                table: table.id,
+                rows,
+                on_conflict: None,
+                on_duplicate,
+                may_replace,
+                parameters: &[],
+                returning: None,
+                cancel,
+            };
+            resolve(session, table, insertion, &mut held).await?
+        };
     Ok((done.affected, write(session, table, done.changes, held, cancel).await?))
 }
 
 /// The table's current definition, if rows computed for `table` are still valid. The writer's lock keeps new constraints out.
 pub(super) fn current(catalog: &Catalog, table: &Relation) -> Result<Arc<Relation>> {
     let now = catalog.relations.get(&table.id).filter(|now| !catalog.staged.contains_key(&now.id));
-    now.filter(|now| std::ptr::eq(now.as_ref(), table) || now.columns == table.columns).cloned().ok_or_else(|| altered(table))
+    now.filter(|now| std::ptr::eq(now.as_ref(), table) || now.columns == table.columns)
+        .cloned()
+        .ok_or_else(|| altered(table))
 }
 
 /// Writes locked changes, or collects them for COMMIT. Locks are held until the change is visible.
@@ -309,11 +454,16 @@ pub(crate) async fn write(
     let table = current(&catalog, table)?;
     if !session.transaction.is_open() && !catalog.has_constraints(&table) {
         let changes = without_redundant_deletes(changes)?;
-        let request = CommitRequest { locks: Some(held), level: CommitLevel::of(session), ..CommitRequest::unlocked(table.id, changes) };
+        let request = CommitRequest {
+            locks: Some(held),
+            level: CommitLevel::of(session),
+            ..CommitRequest::unlocked(table.id, changes)
+        };
         return request.commit(session, cancel).await;
     }
     let is_own = session.begin_autocommit();
     session.transaction.keep(held);
-    let collected = Box::pin(constraints::collect_checked(session, vec![(table, changes)], cancel)).await;
+    let collected =
+        Box::pin(constraints::collect_checked(session, vec![(table, changes)], cancel)).await;
     commit::end_autocommit(session, is_own, collected, cancel).await.map(|((), epoch)| epoch)
 }

@@ -40,7 +40,11 @@ use std::sync::Arc;
 use utility::{analyze, feed, session, show, verify};
 
 /// Binds a statement. `types` are types of `$1`, `$2`, ... as far as the client gave them.
-pub fn bind(parsed: &ParsedStatement, context: &BindContext<'_>, types: &[Option<DataType>]) -> Result<BoundStatement> {
+pub fn bind(
+    parsed: &ParsedStatement,
+    context: &BindContext<'_>,
+    types: &[Option<DataType>],
+) -> Result<BoundStatement> {
     on_big_stack(|| Binder::new(parsed, context, types, false).bind())
 }
 
@@ -51,7 +55,11 @@ impl BindContext<'_> {
     }
 
     /// Binds the definition of a relation that is rebuilt. Its names mean its bound inputs.
-    pub fn rebind(&self, definition: &ParsedStatement, relation: &eddyline_protocol::Relation) -> Result<BoundStatement> {
+    pub fn rebind(
+        &self,
+        definition: &ParsedStatement,
+        relation: &eddyline_protocol::Relation,
+    ) -> Result<BoundStatement> {
         on_big_stack(|| {
             let mut definition = definition.clone();
             if let StatementTree::CreateView(view) = &mut definition.tree {
@@ -63,7 +71,11 @@ impl BindContext<'_> {
             if let StatementTree::Create(sink) = &mut definition.tree {
                 sink.or_replace = false;
             }
-            Binder { dependencies: DependencyNames::of(relation, self.catalog), ..Binder::new(&definition, self, &[], false) }.bind()
+            Binder {
+                dependencies: DependencyNames::of(relation, self.catalog),
+                ..Binder::new(&definition, self, &[], false)
+            }
+            .bind()
         })
     }
 }
@@ -98,7 +110,12 @@ pub(crate) struct Binder<'a> {
 }
 
 impl<'a> Binder<'a> {
-    pub(crate) fn new(parsed: &'a ParsedStatement, context: &BindContext<'a>, types: &[Option<DataType>], for_view: bool) -> Self {
+    pub(crate) fn new(
+        parsed: &'a ParsedStatement,
+        context: &BindContext<'a>,
+        types: &[Option<DataType>],
+        for_view: bool,
+    ) -> Self {
         Binder {
             parsed,
             context: *context,
@@ -113,7 +130,10 @@ impl<'a> Binder<'a> {
             dependencies: DependencyNames::default(),
             invoker: context.user,
             expanding: 0,
-            zone: context.settings.get("timezone").and_then(|setting| eddyline_types::time_zone::label(setting)),
+            zone: context
+                .settings
+                .get("timezone")
+                .and_then(|setting| eddyline_types::time_zone::label(setting)),
         }
     }
 
@@ -146,30 +166,53 @@ impl<'a> Binder<'a> {
             StatementTree::Create(tree) => self.bind_create(tree),
             StatementTree::CreateView(tree) if tree.temporary => temporary::bind_view(self, tree),
             StatementTree::CreateView(tree) => create::bind_view(self, tree),
-            StatementTree::Drop { kind, if_exists, names, cascade } => drop::bind_drop(self, *kind, *if_exists, names, *cascade),
+            StatementTree::Drop { kind, if_exists, names, cascade } => {
+                drop::bind_drop(self, *kind, *if_exists, names, *cascade)
+            }
             StatementTree::Show(tree) => show::bind_show(self, tree),
             StatementTree::Object(tree) => objects::bind_object(self, tree),
             StatementTree::Admin(command) => Ok(BoundStatement::Admin(command.clone())),
             StatementTree::Verify { view } => verify::bind_verify(self, view),
             StatementTree::Transaction(tree) => session::bind_transaction(self, tree),
             StatementTree::Database(tree) => ddl::databases::bind(self, tree),
-            StatementTree::Explain { inner, analyze: false, json } => crate::stream::explain::bind_explain(inner, &self.context, *json),
-            StatementTree::Explain { inner, analyze: true, .. } => analyze::bind_analyze(inner, &self.context),
+            StatementTree::Explain { inner, analyze: false, json } => {
+                crate::stream::explain::bind_explain(inner, &self.context, *json)
+            }
+            StatementTree::Explain { inner, analyze: true, .. } => {
+                analyze::bind_analyze(inner, &self.context)
+            }
             StatementTree::ExplainJob { name } => analyze::bind_analyze_job(self, name),
             StatementTree::Prepare { name, types, statement } => {
-                let types = types.iter().map(|of| Ok(self.declared_type("", of)?.data_type)).collect::<Result<_>>()?;
-                Ok(BoundStatement::Prepare { name: name.clone(), types, statement: statement.clone() })
+                let types = types
+                    .iter()
+                    .map(|of| Ok(self.declared_type("", of)?.data_type))
+                    .collect::<Result<_>>()?;
+                Ok(BoundStatement::Prepare {
+                    name: name.clone(),
+                    types,
+                    statement: statement.clone(),
+                })
             }
-            StatementTree::Declare { name, query, options } => {
-                Ok(BoundStatement::Declare { name: name.clone(), query: Box::new(query::bind_select(self, query)?), options: *options })
-            }
+            StatementTree::Declare { name, query, options } => Ok(BoundStatement::Declare {
+                name: name.clone(),
+                query: Box::new(query::bind_select(self, query)?),
+                options: *options,
+            }),
             StatementTree::Fetch { name, motion, only_moves, timeout } => {
-                let wait = timeout.as_deref().map(|text| feed::duration("timeout", text)).transpose()?;
-                Ok(BoundStatement::Fetch { name: name.clone(), motion: *motion, only_moves: *only_moves, wait })
+                let wait =
+                    timeout.as_deref().map(|text| feed::duration("timeout", text)).transpose()?;
+                Ok(BoundStatement::Fetch {
+                    name: name.clone(),
+                    motion: *motion,
+                    only_moves: *only_moves,
+                    wait,
+                })
             }
             StatementTree::Subscribe(tree) => feed::bind_subscribe(self, tree),
             StatementTree::Close { name } => Ok(BoundStatement::Close { name: name.clone() }),
-            StatementTree::Reset { name } => Ok(BoundStatement::ResetVariable { name: name.clone() }),
+            StatementTree::Reset { name } => {
+                Ok(BoundStatement::ResetVariable { name: name.clone() })
+            }
             StatementTree::Nothing { tag } => Ok(BoundStatement::Nothing { tag }),
             StatementTree::Copy(tree) => copy::bind_copy(self, tree),
             StatementTree::Rows(tree) => bulk_insert::bind_rows(self, tree),
@@ -182,7 +225,10 @@ impl<'a> Binder<'a> {
         create::stream_job(self)
     }
 
-    pub(crate) fn failure(&self, error: datafusion::error::DataFusionError) -> eddyline_types::Error {
+    pub(crate) fn failure(
+        &self,
+        error: datafusion::error::DataFusionError,
+    ) -> eddyline_types::Error {
         eddyline_expr::errors::from_datafusion(error)
     }
 
@@ -191,9 +237,11 @@ impl<'a> Binder<'a> {
             Statement::Query(query) if !dml::modifies(query) => {
                 Ok(BoundStatement::Query(Box::new(query::client::bind_query(self, query)?)))
             }
-            Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) | Statement::Merge(_) => {
-                dml::bind_modifying(self, statement)
-            }
+            Statement::Query(_)
+            | Statement::Insert(_)
+            | Statement::Update(_)
+            | Statement::Delete(_)
+            | Statement::Merge(_) => dml::bind_modifying(self, statement),
             other => session::bind_session(self, other),
         }
     }

@@ -10,7 +10,8 @@ use std::time::Duration;
 const SECURITY_BARRIER: &str = "security_barrier";
 const SECURITY_INVOKER: &str = "security_invoker";
 pub(super) const SEARCH_PATH: &str = "search_path";
-pub(super) const INDEX_OWNER_IGNORED: &str = "cannot change owner of index: change the owner of its table instead";
+pub(super) const INDEX_OWNER_IGNORED: &str =
+    "cannot change owner of index: change the owner of its table instead";
 
 /// A view's WITH options, except its time zone.
 #[derive(Default)]
@@ -37,17 +38,26 @@ fn boolean(text: &str) -> Option<bool> {
         ("off", 2, false),
         ("0", 1, false),
     ];
-    spellings.into_iter().find(|(word, least, _)| text.len() >= *least && word.starts_with(&text)).map(|(_, _, value)| value)
+    spellings
+        .into_iter()
+        .find(|(word, least, _)| text.len() >= *least && word.starts_with(&text))
+        .map(|(_, _, value)| value)
 }
 
 impl ViewOptions {
     fn of_tree(tree: &CreateViewTree) -> Self {
-        let is_on = |name: &str| !tree.materialized && tree.options.get(name).and_then(|text| boolean(text)) == Some(true);
+        let is_on = |name: &str| {
+            !tree.materialized
+                && tree.options.get(name).and_then(|text| boolean(text)) == Some(true)
+        };
         ViewOptions {
             is_security_invoker: is_on(SECURITY_INVOKER),
             is_security_barrier: is_on(SECURITY_BARRIER),
             search_path: tree.options.get(SEARCH_PATH).cloned(),
-            freshness: tree.options.get(FRESHNESS).and_then(|text| super::utility::feed::duration(FRESHNESS, text).ok()),
+            freshness: tree
+                .options
+                .get(FRESHNESS)
+                .and_then(|text| super::utility::feed::duration(FRESHNESS, text).ok()),
         }
     }
 
@@ -74,15 +84,17 @@ fn ignored_of_view(tree: &CreateViewTree) -> Vec<String> {
             .freshness
             .is_none()
             .then(|| format!("option \"{name}\" is ignored: its value is not a positive duration")),
-        SECURITY_BARRIER | SECURITY_INVOKER if tree.materialized => {
-            Some(format!("option \"{name}\" is ignored: a materialized view is computed with its owner's privileges"))
-        }
-        SECURITY_BARRIER | SECURITY_INVOKER => {
-            boolean(value).is_none().then(|| format!("option \"{name}\" is ignored: its value is not a boolean"))
-        }
+        SECURITY_BARRIER | SECURITY_INVOKER if tree.materialized => Some(format!(
+            "option \"{name}\" is ignored: a materialized view is computed with its owner's privileges"
+        )),
+        SECURITY_BARRIER | SECURITY_INVOKER => boolean(value)
+            .is_none()
+            .then(|| format!("option \"{name}\" is ignored: its value is not a boolean")),
         _ => Some(format!("option \"{name}\" is ignored: it has no effect on a view")),
     };
-    let no_data = tree.has_no_data.then(|| "WITH NO DATA is ignored: a materialized view is always populated".to_owned());
+    let no_data = tree
+        .has_no_data
+        .then(|| "WITH NO DATA is ignored: a materialized view is always populated".to_owned());
     tree.options.iter().filter_map(warning).chain(no_data).collect()
 }
 
@@ -90,8 +102,14 @@ impl ParsedStatement {
     /// `pg_class.reloptions` of a view.
     pub fn view_options(view: &Relation) -> Vec<String> {
         let options = ViewOptions::of(view);
-        let all = [(SECURITY_BARRIER, options.is_security_barrier), (SECURITY_INVOKER, options.is_security_invoker)];
-        all.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| format!("{name}=true")).collect()
+        let all = [
+            (SECURITY_BARRIER, options.is_security_barrier),
+            (SECURITY_INVOKER, options.is_security_invoker),
+        ];
+        all.into_iter()
+            .filter(|(_, is_on)| *is_on)
+            .map(|(name, _)| format!("{name}=true"))
+            .collect()
     }
 
     /// The `freshness` of a view.
@@ -105,13 +123,20 @@ impl ParsedStatement {
     pub fn ignored_options(&self) -> Vec<String> {
         match &self.tree {
             StatementTree::CreateView(tree) => ignored_of_view(tree),
-            StatementTree::Create(tree) if tree.has_star && tree.without_columns.is_none() && tree.captured.is_none() => {
+            StatementTree::Create(tree)
+                if tree.has_star && tree.without_columns.is_none() && tree.captured.is_none() =>
+            {
                 vec!["* is ignored: it infers columns only from a connector, and only if none is declared".to_owned()]
             }
-            StatementTree::Create(tree) if tree.kind == RelationKind::Table && tree.captured.is_none() => {
-                let has_connector = ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
+            StatementTree::Create(tree)
+                if tree.kind == RelationKind::Table && tree.captured.is_none() =>
+            {
+                let has_connector =
+                    ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
                 let ignored = tree.options.keys().filter(|_| !has_connector);
-                let unlogged = tree.is_unlogged.then(|| "UNLOGGED is ignored: every table is durable".to_owned());
+                let unlogged = tree
+                    .is_unlogged
+                    .then(|| "UNLOGGED is ignored: every table is durable".to_owned());
                 ignored
                     .map(|name| format!("option \"{name}\" is ignored: it has no effect on a table without a connector"))
                     .chain(unlogged)
@@ -121,20 +146,31 @@ impl ParsedStatement {
                 vec!["BINARY is ignored: request the binary format through the extended query protocol".to_owned()]
             }
             StatementTree::Object(tree) => match tree.as_ref() {
-                ObjectTree::Privileges(PrivilegeTree::Owner { of: GrantTargets::Relations(Some(RelationKind::Index), _), .. }) => {
+                ObjectTree::Privileges(PrivilegeTree::Owner {
+                    of: GrantTargets::Relations(Some(RelationKind::Index), _),
+                    ..
+                }) => {
                     vec![INDEX_OWNER_IGNORED.to_owned()]
                 }
-                ObjectTree::CreateIndex(index) => {
-                    index.ignored.iter().map(|name| format!("option \"{name}\" is ignored: it has no effect on an index")).collect()
-                }
+                ObjectTree::CreateIndex(index) => index
+                    .ignored
+                    .iter()
+                    .map(|name| {
+                        format!("option \"{name}\" is ignored: it has no effect on an index")
+                    })
+                    .collect(),
                 _ => Vec::new(),
             },
-            StatementTree::Sql(statement) => match statement.as_ref() {
-                Statement::CreateFunction(create) if create.security == Some(FunctionSecurity::Definer) => {
-                    vec!["SECURITY DEFINER is ignored: a function runs with its caller's privileges".to_owned()]
+            StatementTree::Sql(statement) => {
+                match statement.as_ref() {
+                    Statement::CreateFunction(create)
+                        if create.security == Some(FunctionSecurity::Definer) =>
+                    {
+                        vec!["SECURITY DEFINER is ignored: a function runs with its caller's privileges".to_owned()]
+                    }
+                    _ => Vec::new(),
                 }
-                _ => Vec::new(),
-            },
+            }
             _ => Vec::new(),
         }
     }

@@ -26,11 +26,15 @@ fn derive_name(expr: &Expr) -> Option<(String, bool)> {
     let strong = |name: &str| Some((name.to_string(), true));
     match expr {
         Expr::Identifier(ident) => Some((fold(&ident.value, ident.quote_style.is_some()), true)),
-        Expr::CompoundIdentifier(parts) => parts.last().map(|i| (fold(&i.value, i.quote_style.is_some()), true)),
-        Expr::CompoundFieldAccess { root, access_chain } => derive_name(access_chain.iter().fold(root, |last, step| match step {
-            sqlparser::ast::AccessExpr::Dot(field) => field,
-            sqlparser::ast::AccessExpr::Subscript(_) => last,
-        })),
+        Expr::CompoundIdentifier(parts) => {
+            parts.last().map(|i| (fold(&i.value, i.quote_style.is_some()), true))
+        }
+        Expr::CompoundFieldAccess { root, access_chain } => {
+            derive_name(access_chain.iter().fold(root, |last, step| match step {
+                sqlparser::ast::AccessExpr::Dot(field) => field,
+                sqlparser::ast::AccessExpr::Subscript(_) => last,
+            }))
+        }
         Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => derive_name(inner),
         Expr::Function(f) => {
             let last = f.name.0.last().and_then(|p| p.as_ident())?;
@@ -50,8 +54,12 @@ fn derive_name(expr: &Expr) -> Option<(String, bool)> {
         Expr::Exists { .. } => strong("exists"),
         Expr::Extract { .. } => strong("extract"),
         Expr::Position { .. } => strong("position"),
-        Expr::Substring { shorthand, .. } => strong(if *shorthand { "substr" } else { "substring" }),
-        Expr::QualifiedWildcard(table, _) => table.0.last()?.as_ident().and_then(|name| derive_name(&Expr::Identifier(name.clone()))),
+        Expr::Substring { shorthand, .. } => {
+            strong(if *shorthand { "substr" } else { "substring" })
+        }
+        Expr::QualifiedWildcard(table, _) => {
+            table.0.last()?.as_ident().and_then(|name| derive_name(&Expr::Identifier(name.clone())))
+        }
         Expr::IsNormalized { negated: false, .. } => strong("is_normalized"),
         Expr::Overlay { .. } => strong("overlay"),
         Expr::Ceil { .. } => strong("ceil"),
@@ -72,7 +80,9 @@ fn first_item(query: &Query) -> Option<(String, bool)> {
     match query.body.as_ref() {
         SetExpr::Select(select) => match select.projection.first()? {
             SelectItem::UnnamedExpr(e) => derive_name(e),
-            SelectItem::ExprWithAlias { alias, .. } => Some((fold(&alias.value, alias.quote_style.is_some()), true)),
+            SelectItem::ExprWithAlias { alias, .. } => {
+                Some((fold(&alias.value, alias.quote_style.is_some()), true))
+            }
             _ => None,
         },
         SetExpr::Values(_) => Some(("column1".into(), true)),
@@ -87,16 +97,24 @@ fn type_name(sql: &sqlparser::ast::DataType) -> String {
         Ok(of)
             if !matches!(
                 sql,
-                sqlparser::ast::DataType::Array(_) | sqlparser::ast::DataType::Custom(..) | sqlparser::ast::DataType::Regclass
+                sqlparser::ast::DataType::Array(_)
+                    | sqlparser::ast::DataType::Custom(..)
+                    | sqlparser::ast::DataType::Regclass
             ) =>
         {
             of.pg_type().name.into()
         }
         _ => match sql {
-            sqlparser::ast::DataType::Array(sqlparser::ast::ArrayElemTypeDef::SquareBracket(element, _)) => type_name(element),
+            sqlparser::ast::DataType::Array(sqlparser::ast::ArrayElemTypeDef::SquareBracket(
+                element,
+                _,
+            )) => type_name(element),
             sqlparser::ast::DataType::Custom(name, _) => {
                 let name = super::names::path(name).unwrap_or_default().pop().unwrap_or_default();
-                name.split(crate::parse::nested_types::SEPARATOR).find(|part| !part.is_empty()).unwrap_or_default().to_owned()
+                name.split(crate::parse::nested_types::SEPARATOR)
+                    .find(|part| !part.is_empty())
+                    .unwrap_or_default()
+                    .to_owned()
             }
             _ => sql.to_string().to_lowercase(),
         },
@@ -104,9 +122,16 @@ fn type_name(sql: &sqlparser::ast::DataType) -> String {
 }
 
 /// The candidate that a mistyped name most probably means.
-pub(crate) fn nearest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(
+    name: &str,
+    candidates: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
     let limit = (name.chars().count() / 3).clamp(1, 3);
-    candidates.map(|c| (distance(name, c), c)).filter(|(d, _)| *d > 0 && *d <= limit).min().map(|(_, c)| c)
+    candidates
+        .map(|c| (distance(name, c), c))
+        .filter(|(d, _)| *d > 0 && *d <= limit)
+        .min()
+        .map(|(_, c)| c)
 }
 
 /// Edits (insert, remove, replace, swap neighbours) between two words.
@@ -137,7 +162,10 @@ mod tests {
 
     #[test]
     fn near_names_are_found() {
-        assert_eq!(nearest("page_visit", ["flights", "page_visits"].into_iter()), Some("page_visits"));
+        assert_eq!(
+            nearest("page_visit", ["flights", "page_visits"].into_iter()),
+            Some("page_visits")
+        );
         assert_eq!(nearest("filghts", ["flights"].into_iter()), Some("flights"));
         assert_eq!(nearest("x", ["flights"].into_iter()), None);
         assert_eq!(nearest("abc", ["abc"].into_iter()), None);

@@ -20,7 +20,12 @@ impl DependencyNames {
     }
 
     /// The relation that a name meant. The body of a function may name others, which are looked up as they are now.
-    pub fn find<'c>(&self, catalog: &'c Catalog, schema: &str, name: &str) -> Option<&'c std::sync::Arc<Relation>> {
+    pub fn find<'c>(
+        &self,
+        catalog: &'c Catalog,
+        schema: &str,
+        name: &str,
+    ) -> Option<&'c std::sync::Arc<Relation>> {
         let bound = self.0.iter().filter(|input| input.name == name && input.schema == schema);
         let mut bound = bound.filter_map(|input| catalog.relations.get(&input.id));
         bound.find(|found| found.function.is_none()).or_else(|| catalog.find(schema, name))
@@ -28,22 +33,40 @@ impl DependencyNames {
 
     /// The names and positions of the columns that the definition sees in a relation.
     pub fn columns_of(&self, relation: &Relation) -> Vec<(String, usize)> {
-        let Some(input) = self.0.iter().find(|input| input.id == relation.id) else { return BoundInput::of(relation, None).columns };
-        input.columns.iter().filter(|(_, at)| relation.columns.get(*at).is_some_and(|column| !column.hidden)).cloned().collect()
+        let Some(input) = self.0.iter().find(|input| input.id == relation.id) else {
+            return BoundInput::of(relation, None).columns;
+        };
+        input
+            .columns
+            .iter()
+            .filter(|(_, at)| relation.columns.get(*at).is_some_and(|column| !column.hidden))
+            .cloned()
+            .collect()
     }
 
     /// The schemas in which an unqualified name is looked up, in order.
     pub(crate) fn lookup_order<'a>(&'a self, name: &str, path: &'a [String]) -> Vec<&'a str> {
-        let pinned: Vec<&str> = self.0.iter().filter(|known| known.name == name).map(|known| known.schema.as_str()).collect();
+        let pinned: Vec<&str> = self
+            .0
+            .iter()
+            .filter(|known| known.name == name)
+            .map(|known| known.schema.as_str())
+            .collect();
         let path = path.iter().map(String::as_str);
-        path.clone().filter(|schema| pinned.contains(schema)).chain(pinned.iter().copied()).chain(path).collect()
+        path.clone()
+            .filter(|schema| pinned.contains(schema))
+            .chain(pinned.iter().copied())
+            .chain(path)
+            .collect()
     }
 
     /// Whether two search paths give some name different meanings.
     pub(crate) fn differ(&self, written: &[String], stored: &[String]) -> bool {
         self.0.iter().any(|known| {
             let is_on_path = written.contains(&known.schema);
-            is_on_path && self.lookup_order(&known.name, written).first() != self.lookup_order(&known.name, stored).first()
+            is_on_path
+                && self.lookup_order(&known.name, written).first()
+                    != self.lookup_order(&known.name, stored).first()
         })
     }
 }
@@ -52,7 +75,13 @@ impl DependencyNames {
 pub(crate) fn search_path(schema: &str, option: Option<&str>) -> Vec<String> {
     let Some(option) = option else { return vec![schema.to_owned(), DEFAULT_SCHEMA.to_owned()] };
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, option).tokenize().unwrap_or_default();
-    let name = |token: Token| if let Token::Word(word) = token { Some(fold(&word.value, word.quote_style.is_some())) } else { None };
+    let name = |token: Token| {
+        if let Token::Word(word) = token {
+            Some(fold(&word.value, word.quote_style.is_some()))
+        } else {
+            None
+        }
+    };
     tokens.into_iter().filter_map(name).collect()
 }
 

@@ -88,7 +88,9 @@ pub(crate) enum AlterAction {
 /// Returns `None`, without consuming tokens, for other statements and other forms of ALTER TABLE.
 pub(super) fn parse_alter(c: &mut TokenCursor<'_>) -> Result<Option<AlterTree>> {
     let kinds = [("table", RelationKind::Table), ("source", RelationKind::Source)];
-    let Some((_, kind)) = kinds.into_iter().find(|(word, _)| c.at_words(&["alter", word])) else { return Ok(None) };
+    let Some((_, kind)) = kinds.into_iter().find(|(word, _)| c.at_words(&["alter", word])) else {
+        return Ok(None);
+    };
     let mut ahead = c.clone();
     let (name, if_exists) = target(&mut ahead)?;
     if !["add", "drop", "rename", "alter", "validate"].iter().any(|word| ahead.at_words(&[word]))
@@ -119,8 +121,16 @@ fn is_cascading(c: &mut TokenCursor<'_>) -> bool {
 }
 
 fn triggers(c: &mut TokenCursor<'_>) -> Option<AlterAction> {
-    let forms = [("enable", "all", Some(true)), ("disable", "all", Some(false)), ("enable", "user", None), ("disable", "user", None)];
-    forms.into_iter().find(|(verb, which, _)| c.eat_words(&[verb, "trigger", which])).map(|(.., state)| AlterAction::EnableTriggers(state))
+    let forms = [
+        ("enable", "all", Some(true)),
+        ("disable", "all", Some(false)),
+        ("enable", "user", None),
+        ("disable", "user", None),
+    ];
+    forms
+        .into_iter()
+        .find(|(verb, which, _)| c.eat_words(&[verb, "trigger", which]))
+        .map(|(.., state)| AlterAction::EnableTriggers(state))
 }
 
 fn action(c: &mut TokenCursor<'_>, kind: RelationKind) -> Result<AlterAction> {
@@ -136,11 +146,19 @@ fn action(c: &mut TokenCursor<'_>, kind: RelationKind) -> Result<AlterAction> {
             return constraints::parse_of_table(c).map(AlterAction::AddConstraint);
         }
         let (if_not_exists, mut constraints) = (c.if_not_exists(), Vec::new());
-        return Ok(AlterAction::Add { column: Box::new(parse_column(c, &mut constraints)?), constraints, if_not_exists });
+        return Ok(AlterAction::Add {
+            column: Box::new(parse_column(c, &mut constraints)?),
+            constraints,
+            if_not_exists,
+        });
     }
     if c.eat_words(&["drop", "constraint"]) {
         let if_exists = c.eat_words(&["if", "exists"]);
-        return Ok(AlterAction::DropConstraint { name: c.identifier()?, if_exists, cascade: is_cascading(c) });
+        return Ok(AlterAction::DropConstraint {
+            name: c.identifier()?,
+            if_exists,
+            cascade: is_cascading(c),
+        });
     }
     if c.eat_words(&["drop"]) {
         c.eat_words(&["column"]);
@@ -151,7 +169,10 @@ fn action(c: &mut TokenCursor<'_>, kind: RelationKind) -> Result<AlterAction> {
         return c.identifier().map(AlterAction::ValidateConstraint);
     }
     if c.eat_words(&["alter", "constraint"]) {
-        return Ok(AlterAction::Defer { name: c.identifier()?, deferral: constraints::deferral(c)? });
+        return Ok(AlterAction::Defer {
+            name: c.identifier()?,
+            deferral: constraints::deferral(c)?,
+        });
     }
     if c.eat_words(&["rename", "constraint"]) {
         let name = c.identifier()?;
@@ -178,7 +199,10 @@ fn action(c: &mut TokenCursor<'_>, kind: RelationKind) -> Result<AlterAction> {
 /// What follows `ALTER COLUMN name`.
 fn column_action(c: &mut TokenCursor<'_>, column: LocatedName) -> Result<AlterAction> {
     if c.eat_words(&["add"]) {
-        return Ok(AlterAction::AddIdentity { column, numbered: Box::new(parse_identity(c)?.ok_or_else(|| c.syntax_error())?) });
+        return Ok(AlterAction::AddIdentity {
+            column,
+            numbered: Box::new(parse_identity(c)?.ok_or_else(|| c.syntax_error())?),
+        });
     }
     let identities = [
         (&["drop", "identity"][..], None),
@@ -186,7 +210,11 @@ fn column_action(c: &mut TokenCursor<'_>, column: LocatedName) -> Result<AlterAc
         (&["set", "generated", "by", "default"], Some(IdentityGeneration::ByDefault)),
     ];
     if let Some((_, identity)) = identities.into_iter().find(|(words, _)| c.eat_words(words)) {
-        return Ok(AlterAction::SetIdentity { column, identity, if_exists: identity.is_none() && c.eat_words(&["if", "exists"]) });
+        return Ok(AlterAction::SetIdentity {
+            column,
+            identity,
+            if_exists: identity.is_none() && c.eat_words(&["if", "exists"]),
+        });
     }
     if c.eat_words(&["set", "default"]) {
         return Ok(AlterAction::Default { column, default: Some(Box::new(expression(c)?)) });
@@ -208,5 +236,8 @@ fn column_action(c: &mut TokenCursor<'_>, column: LocatedName) -> Result<AlterAc
     if c.peek().is_none() {
         return Err(Error::user(SqlState::SYNTAX_ERROR, "syntax error at end of input"));
     }
-    Err(c.refuse(&format!("ALTER TABLE ... ALTER COLUMN ... {}", c.peek_word().unwrap_or_default().to_uppercase())))
+    Err(c.refuse(&format!(
+        "ALTER TABLE ... ALTER COLUMN ... {}",
+        c.peek_word().unwrap_or_default().to_uppercase()
+    )))
 }

@@ -16,7 +16,9 @@ struct ParameterUses {
 impl ParameterUses {
     fn is_parameter(&self, expr: &Expr) -> bool {
         match expr {
-            Expr::Value(value) => matches!(&value.value, Value::Placeholder(name) if *name == self.name),
+            Expr::Value(value) => {
+                matches!(&value.value, Value::Placeholder(name) if *name == self.name)
+            }
             Expr::Nested(expr) | Expr::Cast { expr, .. } => self.is_parameter(expr),
             _ => false,
         }
@@ -30,9 +32,16 @@ impl Visitor for ParameterUses {
         use BinaryOperator as B;
         match expr {
             Expr::Value(_) => self.all += usize::from(self.is_parameter(expr)),
-            Expr::AnyOp { right, .. } | Expr::AllOp { right, .. } => self.as_elements += usize::from(self.is_parameter(right)),
-            Expr::BinaryOp { left, op: B::PGOverlap | B::AtArrow | B::ArrowAt | B::QuestionAnd | B::QuestionPipe, right } => {
-                self.as_elements += usize::from(self.is_parameter(left)) + usize::from(self.is_parameter(right));
+            Expr::AnyOp { right, .. } | Expr::AllOp { right, .. } => {
+                self.as_elements += usize::from(self.is_parameter(right))
+            }
+            Expr::BinaryOp {
+                left,
+                op: B::PGOverlap | B::AtArrow | B::ArrowAt | B::QuestionAnd | B::QuestionPipe,
+                right,
+            } => {
+                self.as_elements +=
+                    usize::from(self.is_parameter(left)) + usize::from(self.is_parameter(right));
             }
             _ => {}
         }

@@ -36,5 +36,9 @@ fn build(mut terms: Vec<Sql>, op: &BinaryOperator) -> Sql {
         return terms.remove(0);
     }
     let right = terms.split_off(terms.len() / 2);
-    Sql::BinaryOp { left: Box::new(build(terms, op)), op: op.clone(), right: Box::new(build(right, op)) }
+    Sql::BinaryOp {
+        left: Box::new(build(terms, op)),
+        op: op.clone(),
+        right: Box::new(build(right, op)),
+    }
 }

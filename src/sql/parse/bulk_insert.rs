@@ -61,10 +61,15 @@ impl LiteralRows {
         let LiteralColumn { texts, kinds: [whole, numbers, booleans] } = &self.columns[column];
         let (takes_whole, takes_numbers) = match to {
             T::Int16 | T::Int32 | T::Int64 | T::Utf8 => (true, false),
-            T::Float32 | T::Float64 | T::Decimal128(..) | &eddyline_types::sql_types::NUMERIC => (true, true),
+            T::Float32 | T::Float64 | T::Decimal128(..) | &eddyline_types::sql_types::NUMERIC => {
+                (true, true)
+            }
             _ => (false, false),
         };
-        if (*whole && !takes_whole) || (*numbers && !takes_numbers) || (*booleans && *to != T::Boolean) {
+        if (*whole && !takes_whole)
+            || (*numbers && !takes_numbers)
+            || (*booleans && *to != T::Boolean)
+        {
             return Err(0);
         }
         if *to == T::Utf8 {
@@ -72,7 +77,8 @@ impl LiteralRows {
         }
         let texts: Vec<Option<&str>> = texts.iter().collect();
         let is_wrong = |text: &Option<&str>| value_parse::parse_column(to, &[*text]).is_err();
-        value_parse::parse_column(to, &texts).map_err(|_| texts.iter().position(is_wrong).unwrap_or(0))
+        value_parse::parse_column(to, &texts)
+            .map_err(|_| texts.iter().position(is_wrong).unwrap_or(0))
     }
 
     /// The statement with only one row. Earlier rows are blanked, so error positions are preserved.
@@ -86,7 +92,11 @@ impl LiteralRows {
         };
         // One token instead of many; the shortest row and its comma, `(1),`, are as long as an empty comment.
         let blank = blank.get(4..).map_or(String::new(), |inner| format!("/*{inner}*/"));
-        format!("{}{blank}{}", &text[..first], text[this..end].trim_end().trim_end_matches([',', ';']))
+        format!(
+            "{}{blank}{}",
+            &text[..first],
+            text[this..end].trim_end().trim_end_matches([',', ';'])
+        )
     }
 }
 
@@ -109,7 +119,8 @@ fn single(mut statements: Vec<ParsedStatement>, of: &ParsedStatement) -> Result<
 
 /// Parses a text that is one long INSERT of constants. `None` for anything else, including invalid syntax.
 pub(super) fn long_insert(text: &str) -> Option<ParsedStatement> {
-    let is_insert = text.len() >= LONG && text.trim_start().get(..6)?.eq_ignore_ascii_case("insert");
+    let is_insert =
+        text.len() >= LONG && text.trim_start().get(..6)?.eq_ignore_ascii_case("insert");
     let first = if is_insert { first_row(text)? } else { return None };
     // The part before the rows uses the normal parser.
     let head = parse_statements(&format!("{}(NULL)", &text[..first])).ok()?.pop()?;
@@ -117,7 +128,10 @@ pub(super) fn long_insert(text: &str) -> Option<ParsedStatement> {
     let ast::Statement::Insert(insert) = *statement else { return None };
     let ast::TableObject::TableName(name) = insert.table else { return None };
     let query = insert.source.as_ref()?;
-    if !matches!(query.body.as_ref(), SetExpr::Values(_)) || query.with.is_some() || insert.table_alias.is_some() {
+    if !matches!(query.body.as_ref(), SetExpr::Values(_))
+        || query.with.is_some()
+        || insert.table_alias.is_some()
+    {
         return None;
     }
     let (rows, end) = ValuesScanner { text, at: first }.rows()?;
@@ -125,7 +139,12 @@ pub(super) fn long_insert(text: &str) -> Option<ParsedStatement> {
     if !rest.strip_prefix(';').unwrap_or(rest).trim().is_empty() {
         return None;
     }
-    let tree = BulkInsertTree { name, columns: insert.columns, overriding: insert.overwrite, rows: Arc::new(rows) };
+    let tree = BulkInsertTree {
+        name,
+        columns: insert.columns,
+        overriding: insert.overwrite,
+        rows: Arc::new(rows),
+    };
     Some(ParsedStatement {
         text: text[..end].to_owned(),
         offset: 0,
@@ -145,7 +164,11 @@ fn first_row(text: &str) -> Option<usize> {
             b')' => depth -= 1,
             b'\'' | b'$' | b';' | b'-' | b'/' => return None,
             c if c.is_ascii_alphabetic() || c == b'_' => {
-                let end = at + bytes[at..].iter().take_while(|c| c.is_ascii_alphanumeric() || **c == b'_').count();
+                let end = at
+                    + bytes[at..]
+                        .iter()
+                        .take_while(|c| c.is_ascii_alphanumeric() || **c == b'_')
+                        .count();
                 if depth == 0 && text[at..end].eq_ignore_ascii_case("values") {
                     let blank = text[end..].len() - text[end..].trim_start().len();
                     return (bytes.get(end + blank) == Some(&b'(')).then_some(end + blank);
@@ -198,7 +221,10 @@ impl ValuesScanner<'_> {
             }
             let end = self.at;
             if !self.eat(b',') {
-                let columns = columns.into_iter().map(|(mut texts, kinds)| LiteralColumn { texts: texts.finish(), kinds }).collect();
+                let columns = columns
+                    .into_iter()
+                    .map(|(mut texts, kinds)| LiteralColumn { texts: texts.finish(), kinds })
+                    .collect();
                 return Some((LiteralRows { columns, starts }, end));
             }
             self.skip_blanks();
@@ -206,7 +232,8 @@ impl ValuesScanner<'_> {
     }
 
     fn skip_blanks(&mut self) {
-        self.at += self.text.as_bytes()[self.at..].iter().take_while(|c| c.is_ascii_whitespace()).count();
+        self.at +=
+            self.text.as_bytes()[self.at..].iter().take_while(|c| c.is_ascii_whitespace()).count();
     }
 
     fn eat(&mut self, byte: u8) -> bool {
@@ -228,17 +255,27 @@ impl ValuesScanner<'_> {
         match bytes.first()? {
             b'\'' => self.quoted(own),
             b'-' | b'0'..=b'9' => {
-                let length = bytes.iter().take_while(|c| matches!(c, b'0'..=b'9' | b'.' | b'-')).count();
+                let length =
+                    bytes.iter().take_while(|c| matches!(c, b'0'..=b'9' | b'.' | b'-')).count();
                 let written = &self.text[self.at..self.at + length];
                 let digits = written.strip_prefix('-').unwrap_or(written);
                 let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
-                let are_digits = |part: &str| !part.is_empty() && part.bytes().all(|c| c.is_ascii_digit());
+                let are_digits =
+                    |part: &str| !part.is_empty() && part.bytes().all(|c| c.is_ascii_digit());
                 // Other forms (`1e3`, `007`, `.5`, `- 1`, `-0`) are rare, and some differ from their canonical text.
-                let plain = are_digits(whole) && are_digits(fraction) && (whole == "0" || !whole.starts_with('0')) && written != "-0";
+                let plain = are_digits(whole)
+                    && are_digits(fraction)
+                    && (whole == "0" || !whole.starts_with('0'))
+                    && written != "-0";
                 self.at += length;
                 own.push_str(written);
-                let ends = !self.text.as_bytes().get(self.at).is_some_and(|c| c.is_ascii_alphanumeric() || *c == b'_');
-                let kind = if digits.contains('.') { LiteralKind::Number } else { LiteralKind::Whole };
+                let ends = !self
+                    .text
+                    .as_bytes()
+                    .get(self.at)
+                    .is_some_and(|c| c.is_ascii_alphanumeric() || *c == b'_');
+                let kind =
+                    if digits.contains('.') { LiteralKind::Number } else { LiteralKind::Whole };
                 (plain && ends && whole.len() < 19).then_some(kind)
             }
             _ => {
@@ -246,10 +283,14 @@ impl ValuesScanner<'_> {
                 let word = &self.text[self.at..self.at + length];
                 self.at += length;
                 own.push_str(word);
-                [("null", LiteralKind::Null), ("true", LiteralKind::Boolean), ("false", LiteralKind::Boolean)]
-                    .into_iter()
-                    .find(|(known, _)| word.eq_ignore_ascii_case(known))
-                    .map(|(_, kind)| kind)
+                [
+                    ("null", LiteralKind::Null),
+                    ("true", LiteralKind::Boolean),
+                    ("false", LiteralKind::Boolean),
+                ]
+                .into_iter()
+                .find(|(known, _)| word.eq_ignore_ascii_case(known))
+                .map(|(_, kind)| kind)
             }
         }
     }
@@ -323,7 +364,11 @@ mod tests {
             let one = tree.rows.with_row_only(&parsed.text, row);
             assert!(one.ends_with(shown), "{one}");
             let before = |text: &str| text.chars().take_while(|c| *c != '~').count();
-            assert_eq!(before(&one.replace(shown, "~")), before(&parsed.text.replace(shown, "~")), "{one}");
+            assert_eq!(
+                before(&one.replace(shown, "~")),
+                before(&parsed.text.replace(shown, "~")),
+                "{one}"
+            );
         }
     }
 }

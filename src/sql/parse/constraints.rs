@@ -38,10 +38,19 @@ pub(crate) struct ReferencesTree {
 
 /// Whether a table's constraint follows. Its first words are column names when a type follows.
 pub(super) fn is_at_constraint(c: &TokenCursor<'_>) -> bool {
-    let has_list = |word: &str| c.at_words(&[word]) && c.rest().get(1).is_some_and(|next| next.token == Token::LParen);
-    let beginnings =
-        [&["constraint"][..], &["primary", "key"], &["foreign", "key"], &["unique", "nulls"], &["unique", "using"], &["exclude", "using"]];
-    beginnings.iter().any(|words| c.at_words(words)) || ["unique", "check", "exclude"].into_iter().any(has_list)
+    let has_list = |word: &str| {
+        c.at_words(&[word]) && c.rest().get(1).is_some_and(|next| next.token == Token::LParen)
+    };
+    let beginnings = [
+        &["constraint"][..],
+        &["primary", "key"],
+        &["foreign", "key"],
+        &["unique", "nulls"],
+        &["unique", "using"],
+        &["exclude", "using"],
+    ];
+    beginnings.iter().any(|words| c.at_words(words))
+        || ["unique", "check", "exclude"].into_iter().any(has_list)
 }
 
 /// The constraint of a table.
@@ -54,7 +63,11 @@ pub(super) fn parse_of_table(c: &mut TokenCursor<'_>) -> Result<ConstraintTree> 
 }
 
 /// The constraint that follows, if any: of a `column`, or of the table.
-pub(super) fn parse(c: &mut TokenCursor<'_>, name: Option<String>, column: Option<&LocatedName>) -> Result<Option<ConstraintTree>> {
+pub(super) fn parse(
+    c: &mut TokenCursor<'_>,
+    name: Option<String>,
+    column: Option<&LocatedName>,
+) -> Result<Option<ConstraintTree>> {
     let columns = |c: &mut TokenCursor<'_>| match column {
         Some(column) => Ok(vec![column.clone()]),
         None if c.at_words(&["using", "index"]) => Err(c.refuse("a constraint USING INDEX")),
@@ -66,14 +79,21 @@ pub(super) fn parse(c: &mut TokenCursor<'_>, name: Option<String>, column: Optio
         let are_nulls_equal = are_nulls_equal(c);
         (
             columns(c)?,
-            ConstraintKind::Unique { are_nulls_equal, included: if c.eat_words(&["include"]) { name_list(c)? } else { Vec::new() } },
+            ConstraintKind::Unique {
+                are_nulls_equal,
+                included: if c.eat_words(&["include"]) { name_list(c)? } else { Vec::new() },
+            },
         )
     } else if c.eat_words(&["check"]) {
         let condition = parenthesized(c)?;
         // No table inherits here.
         c.eat_words(&["no", "inherit"]);
         (Vec::new(), ConstraintKind::Check(Box::new(condition)))
-    } else if if column.is_some() { c.at_words(&["references"]) } else { c.eat_words(&["foreign", "key"]) } {
+    } else if if column.is_some() {
+        c.at_words(&["references"])
+    } else {
+        c.eat_words(&["foreign", "key"])
+    } {
         (columns(c)?, ConstraintKind::ForeignKey(references(c)?))
     } else {
         return Ok(None);
@@ -81,9 +101,15 @@ pub(super) fn parse(c: &mut TokenCursor<'_>, name: Option<String>, column: Optio
     let deferral = deferral(c)?;
     let is_unvalidated = column.is_none() && c.eat_words(&["not", "valid"]);
     let refused = match kind {
-        ConstraintKind::PrimaryKey if deferral != Deferral::NotDeferrable => "a DEFERRABLE primary key",
-        ConstraintKind::Check(_) if deferral != Deferral::NotDeferrable => "a DEFERRABLE CHECK constraint",
-        ConstraintKind::PrimaryKey | ConstraintKind::Unique { .. } if is_unvalidated => "NOT VALID for a key",
+        ConstraintKind::PrimaryKey if deferral != Deferral::NotDeferrable => {
+            "a DEFERRABLE primary key"
+        }
+        ConstraintKind::Check(_) if deferral != Deferral::NotDeferrable => {
+            "a DEFERRABLE CHECK constraint"
+        }
+        ConstraintKind::PrimaryKey | ConstraintKind::Unique { .. } if is_unvalidated => {
+            "NOT VALID for a key"
+        }
         _ => return Ok(Some(ConstraintTree { name, kind, columns, deferral, is_unvalidated })),
     };
     Err(c.refuse(refused))
@@ -110,7 +136,13 @@ fn references(c: &mut TokenCursor<'_>) -> Result<ReferencesTree> {
         return Err(c.refuse("MATCH PARTIAL"));
     }
     let is_match_full = !c.eat_words(&["match", "simple"]) && c.eat_words(&["match", "full"]);
-    let mut tree = ReferencesTree { table, columns, on_delete: Default::default(), on_update: Default::default(), is_match_full };
+    let mut tree = ReferencesTree {
+        table,
+        columns,
+        on_delete: Default::default(),
+        on_update: Default::default(),
+        is_match_full,
+    };
     loop {
         if c.eat_words(&["on", "delete"]) {
             tree.on_delete = action(c)?;
@@ -130,8 +162,15 @@ fn action(c: &mut TokenCursor<'_>) -> Result<ReferentialAction> {
         (&["set", "null"], ReferentialAction::SetNull),
         (&["set", "default"], ReferentialAction::SetDefault),
     ];
-    let (_, action) = actions.into_iter().find(|(words, _)| c.eat_words(words)).ok_or_else(|| c.syntax_error())?;
-    if c.at(&Token::LParen) { Err(c.refuse("SET NULL or SET DEFAULT with a column list")) } else { Ok(action) }
+    let (_, action) = actions
+        .into_iter()
+        .find(|(words, _)| c.eat_words(words))
+        .ok_or_else(|| c.syntax_error())?;
+    if c.at(&Token::LParen) {
+        Err(c.refuse("SET NULL or SET DEFAULT with a column list"))
+    } else {
+        Ok(action)
+    }
 }
 
 /// `[[NOT] DEFERRABLE] [INITIALLY DEFERRED | IMMEDIATE]`, in any order.
@@ -149,7 +188,10 @@ pub(super) fn deferral(c: &mut TokenCursor<'_>) -> Result<Deferral> {
         }
     }
     match (is_deferrable, is_deferred) {
-        (Some(false), true) => Err(Error::user(SqlState::SYNTAX_ERROR, "constraint declared INITIALLY DEFERRED must be DEFERRABLE")),
+        (Some(false), true) => Err(Error::user(
+            SqlState::SYNTAX_ERROR,
+            "constraint declared INITIALLY DEFERRED must be DEFERRABLE",
+        )),
         (_, true) => Ok(Deferral::InitiallyDeferred),
         (Some(true), false) => Ok(Deferral::InitiallyImmediate),
         (_, false) => Ok(Deferral::NotDeferrable),
@@ -165,5 +207,7 @@ pub(super) fn skip_collation(c: &mut TokenCursor<'_>) -> Result<bool> {
     while c.eat(&Token::Period) {
         name = named(c)?;
     }
-    crate::bind::check_collation(&name.name).map(|()| true).map_err(|error| error.with_position(name.position))
+    crate::bind::check_collation(&name.name)
+        .map(|()| true)
+        .map_err(|error| error.with_position(name.position))
 }

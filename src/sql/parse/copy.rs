@@ -34,7 +34,12 @@ pub(crate) fn parse_copy(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     );
     let file = match c.eat_words(&[if to { "stdout" } else { "stdin" }]) {
         true => None,
-        false => Some(c.string().ok().filter(|_| to && !matches!(source, CopySource::Feed(_))).ok_or_else(|| refused.clone())?),
+        false => Some(
+            c.string()
+                .ok()
+                .filter(|_| to && !matches!(source, CopySource::Feed(_)))
+                .ok_or_else(|| refused.clone())?,
+        ),
     };
     c.eat_words(&["with"]);
     let (mut raw, mut forced) = (BTreeMap::new(), BTreeMap::new());
@@ -45,7 +50,9 @@ pub(crate) fn parse_copy(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
             raw.insert("format".to_string(), word);
             continue;
         }
-        let old = [&["quote"][..], &["null"], &["not", "null"]].into_iter().find(|rest| word == "force" && c.eat_words(rest));
+        let old = [&["quote"][..], &["null"], &["not", "null"]]
+            .into_iter()
+            .find(|rest| word == "force" && c.eat_words(rest));
         let word = old.map_or(word, |rest| format!("force_{}", rest.join("_")));
         if matches!(word.as_str(), "force_quote" | "force_null" | "force_not_null") {
             forced.insert(word, forced_columns(c)?);
@@ -56,7 +63,9 @@ pub(crate) fn parse_copy(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         let value = match c.peek().map(|t| &t.token) {
             Some(Token::SingleQuotedString(_) | Token::EscapedStringLiteral(_)) => c.string()?,
             Some(Token::Word(_))
-                if parentheses || word != "header" || ["true", "false", "match"].iter().any(|value| c.at_words(&[value])) =>
+                if parentheses
+                    || word != "header"
+                    || ["true", "false", "match"].iter().any(|value| c.at_words(&[value])) =>
             {
                 c.identifier()?
             }
@@ -73,27 +82,59 @@ pub(crate) fn parse_copy(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         c.expect(&Token::RParen)?;
     }
     if file.is_some() {
-        raw.remove("format").filter(|format| format.eq_ignore_ascii_case("parquet")).ok_or(refused)?;
+        raw.remove("format")
+            .filter(|format| format.eq_ignore_ascii_case("parquet"))
+            .ok_or(refused)?;
         if let Some(name) = raw.keys().chain(forced.keys()).next() {
-            return Err(Error::user(SqlState::SYNTAX_ERROR, format!("cannot specify {} in PARQUET mode", name.to_uppercase())));
+            return Err(Error::user(
+                SqlState::SYNTAX_ERROR,
+                format!("cannot specify {} in PARQUET mode", name.to_uppercase()),
+            ));
         }
     }
-    Ok(StatementTree::Copy(Box::new(CopyTree { source, to, file, options: copy_options(raw, forced, to)? })))
+    Ok(StatementTree::Copy(Box::new(CopyTree {
+        source,
+        to,
+        file,
+        options: copy_options(raw, forced, to)?,
+    })))
 }
 
-fn copy_options(raw: BTreeMap<String, String>, mut forced: BTreeMap<String, CopyColumns>, to: bool) -> Result<CopyOptions> {
+fn copy_options(
+    raw: BTreeMap<String, String>,
+    mut forced: BTreeMap<String, CopyColumns>,
+    to: bool,
+) -> Result<CopyOptions> {
     let (csv, binary) = match raw.get("format").map(|f| f.to_lowercase()).as_deref() {
         None | Some("text") => (false, false),
         Some("csv") => (true, false),
         Some("binary") => (false, true),
-        Some(other) => return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("COPY format \"{other}\" not recognized"))),
+        Some(other) => {
+            return Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("COPY format \"{other}\" not recognized"),
+            ));
+        }
     };
-    if binary && let Some(name) = raw.keys().find(|k| !matches!(k.as_str(), "format" | "freeze" | "encoding")) {
-        return Err(Error::user(SqlState::SYNTAX_ERROR, format!("cannot specify {} in BINARY mode", name.to_uppercase())));
+    if binary
+        && let Some(name) =
+            raw.keys().find(|k| !matches!(k.as_str(), "format" | "freeze" | "encoding"))
+    {
+        return Err(Error::user(
+            SqlState::SYNTAX_ERROR,
+            format!("cannot specify {} in BINARY mode", name.to_uppercase()),
+        ));
     }
-    let for_csv = raw.keys().filter(|name| matches!(name.as_str(), "quote" | "escape")).chain(forced.keys()).next();
+    let for_csv = raw
+        .keys()
+        .filter(|name| matches!(name.as_str(), "quote" | "escape"))
+        .chain(forced.keys())
+        .next();
     if let Some(name) = for_csv.filter(|_| !csv) {
-        return Err(Error::unsupported(format!("COPY {} is available only in CSV mode", name.to_uppercase())));
+        return Err(Error::unsupported(format!(
+            "COPY {} is available only in CSV mode",
+            name.to_uppercase()
+        )));
     }
     if let Some(name) = forced.keys().find(|name| (*name == "force_quote") != to) {
         return Err(Error::unsupported(format!(
@@ -108,7 +149,10 @@ fn copy_options(raw: BTreeMap<String, String>, mut forced: BTreeMap<String, Copy
             let mut chars = s.chars();
             match (chars.next(), chars.next()) {
                 (Some(ch), None) if ch.is_ascii() => Ok(ch),
-                _ => Err(Error::user(SqlState::FEATURE_NOT_SUPPORTED, format!("COPY {name} must be a single one-byte character"))),
+                _ => Err(Error::user(
+                    SqlState::FEATURE_NOT_SUPPORTED,
+                    format!("COPY {name} must be a single one-byte character"),
+                )),
             }
         }
     };
@@ -116,7 +160,10 @@ fn copy_options(raw: BTreeMap<String, String>, mut forced: BTreeMap<String, Copy
     // Rows are never frozen, and need not be.
     let known = ["format", "delimiter", "null", "quote", "escape", "header", "encoding", "freeze"];
     if let Some(name) = raw.keys().find(|k| !known.contains(&k.as_str())) {
-        return Err(Error::user(SqlState::SYNTAX_ERROR, format!("option \"{name}\" not recognized")));
+        return Err(Error::user(
+            SqlState::SYNTAX_ERROR,
+            format!("option \"{name}\" not recognized"),
+        ));
     }
     let header = raw.get("header").map(|h| h.to_lowercase()).unwrap_or_else(|| "false".into());
     let header_match = header == "match";
@@ -129,7 +176,10 @@ fn copy_options(raw: BTreeMap<String, String>, mut forced: BTreeMap<String, Copy
         header: !matches!(header.as_str(), "false" | "off" | "0"),
         header_match,
         delimiter: one("delimiter", if csv { ',' } else { '\t' })?,
-        null: raw.get("null").cloned().unwrap_or_else(|| if csv { String::new() } else { "\\N".to_string() }),
+        null: raw
+            .get("null")
+            .cloned()
+            .unwrap_or_else(|| if csv { String::new() } else { "\\N".to_string() }),
         quote,
         escape: one("escape", quote)?,
         encoding: raw.get("encoding").map(|name| ClientEncoding::named(name)).transpose()?,
@@ -145,7 +195,9 @@ fn forced_columns(c: &mut TokenCursor<'_>) -> Result<CopyColumns> {
         return Ok(CopyColumns::All);
     }
     if c.at(&Token::LParen) {
-        return Ok(CopyColumns::Named(name_list(c)?.into_iter().map(|column| column.name).collect()));
+        return Ok(CopyColumns::Named(
+            name_list(c)?.into_iter().map(|column| column.name).collect(),
+        ));
     }
     let mut names = vec![c.identifier()?];
     while c.eat(&Token::Comma) {

@@ -134,8 +134,14 @@ pub(crate) enum CopySource {
 }
 
 /// The spellings of CREATE TEMPORARY.
-const TEMPORARY: [&[&str]; 6] =
-    [&["temp"], &["temporary"], &["local", "temp"], &["local", "temporary"], &["global", "temp"], &["global", "temporary"]];
+const TEMPORARY: [&[&str]; 6] = [
+    &["temp"],
+    &["temporary"],
+    &["local", "temp"],
+    &["local", "temporary"],
+    &["global", "temp"],
+    &["global", "temporary"],
+];
 
 /// `None` if this module does not parse the statement.
 pub(crate) fn parse_create(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree>> {
@@ -143,13 +149,21 @@ pub(crate) fn parse_create(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
     let after: &[&str] = if or_replace { &["create", "or", "replace"] } else { &["create"] };
     if let Some(words) = TEMPORARY.iter().find(|words| c.at_words(&[after, words].concat())) {
         if c.eat_words(&[after, words, &["view"]].concat()) {
-            return Ok(Some(StatementTree::CreateView(Box::new(CreateViewTree { or_replace, temporary: true, ..parse_view(c, false)? }))));
+            return Ok(Some(StatementTree::CreateView(Box::new(CreateViewTree {
+                or_replace,
+                temporary: true,
+                ..parse_view(c, false)?
+            }))));
         }
         if or_replace || !c.at_words(&[after, words, &["table"]].concat()) {
             return Err(c.refuse("CREATE TEMPORARY of anything but a table or a view"));
         }
         c.eat_words(&[after, words, &["table"]].concat());
-        return Ok(Some(StatementTree::Create(Box::new(parse_relation(c, RelationKind::Table, true)?))));
+        return Ok(Some(StatementTree::Create(Box::new(parse_relation(
+            c,
+            RelationKind::Table,
+            true,
+        )?))));
     }
     let at = |c: &TokenCursor<'_>, words: &[&str]| c.at_words(&[after, words].concat());
     if at(c, &["aggregate"]) {
@@ -162,20 +176,32 @@ pub(crate) fn parse_create(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
             ..parse_relation(c, RelationKind::Table, false)?
         }))));
     }
-    let kind = [("source", RelationKind::Source), ("table", RelationKind::Table), ("sink", RelationKind::Sink)];
+    let kind = [
+        ("source", RelationKind::Source),
+        ("table", RelationKind::Table),
+        ("sink", RelationKind::Sink),
+    ];
     if let Some((word, kind)) = kind.into_iter().find(|(word, _)| at(c, &[word])) {
         c.eat_words(&[after, &[word]].concat());
         if or_replace && kind == RelationKind::Table {
             return Err(c.refuse(&format!("CREATE OR REPLACE {}", word.to_uppercase())));
         }
-        return Ok(Some(StatementTree::Create(Box::new(CreateTree { or_replace, ..parse_relation(c, kind, false)? }))));
+        return Ok(Some(StatementTree::Create(Box::new(CreateTree {
+            or_replace,
+            ..parse_relation(c, kind, false)?
+        }))));
     }
     let materialized = at(c, &["materialized", "view"]);
     if !materialized && !at(c, &["view"]) {
         return Ok(None);
     }
-    c.eat_words(&[after, if materialized { &["materialized", "view"] } else { &["view"] }].concat());
-    Ok(Some(StatementTree::CreateView(Box::new(CreateViewTree { or_replace, ..parse_view(c, materialized)? }))))
+    c.eat_words(
+        &[after, if materialized { &["materialized", "view"] } else { &["view"] }].concat(),
+    );
+    Ok(Some(StatementTree::CreateView(Box::new(CreateViewTree {
+        or_replace,
+        ..parse_view(c, materialized)?
+    }))))
 }
 
 fn parse_view(c: &mut TokenCursor<'_>, materialized: bool) -> Result<CreateViewTree> {
@@ -226,7 +252,11 @@ fn on_duplicate(c: &mut TokenCursor<'_>) -> Result<OnDuplicate> {
         (&["do", "update", "if", "not", "null"], OnDuplicate::UpdateIfNotNull),
         (&["error"], OnDuplicate::Error),
     ];
-    policies.into_iter().find(|(words, _)| c.eat_words(words)).map(|(_, policy)| policy).ok_or_else(|| c.syntax_error())
+    policies
+        .into_iter()
+        .find(|(words, _)| c.eat_words(words))
+        .map(|(_, policy)| policy)
+        .ok_or_else(|| c.syntax_error())
 }
 
 const EMIT_ON_CLOSE: [&str; 4] = ["emit", "on", "window", "close"];
@@ -240,9 +270,13 @@ fn parse_emit(c: &mut TokenCursor<'_>) -> bool {
 /// A query up to EMIT or the end of the statement, and its text.
 fn parse_query(c: &mut TokenCursor<'_>) -> Result<(Box<ast::Query>, String)> {
     // After UNNEST, sqlparser takes WITH for the start of WITH OFFSET.
-    let data_clause = [&["with", "data"][..], &["with", "no", "data"]].into_iter().find_map(|words| {
-        c.rest().len().checked_sub(words.len()).filter(|at| c.rest()[*at..].iter().map(super::word).eq(words.iter().copied()))
-    });
+    let data_clause =
+        [&["with", "data"][..], &["with", "no", "data"]].into_iter().find_map(|words| {
+            c.rest()
+                .len()
+                .checked_sub(words.len())
+                .filter(|at| c.rest()[*at..].iter().map(super::word).eq(words.iter().copied()))
+        });
     if let Some(end) = emit_position(c.rest()).or(data_clause) {
         return query_of(c, end);
     }
@@ -254,8 +288,12 @@ fn parse_query(c: &mut TokenCursor<'_>) -> Result<(Box<ast::Query>, String)> {
 
 /// The position of an EMIT clause, which sqlparser would take for an alias.
 fn emit_position(tokens: &[TokenWithSpan]) -> Option<usize> {
-    let is_at = |at: usize, words: &[&str]| tokens[at..].iter().take(words.len()).map(super::word).eq(words.iter().copied());
-    (0..tokens.len()).find(|at| is_at(*at, &EMIT_ON_CLOSE) || is_at(*at, &EMIT_IMMEDIATELY) && at + 2 == tokens.len())
+    let is_at = |at: usize, words: &[&str]| {
+        tokens[at..].iter().take(words.len()).map(super::word).eq(words.iter().copied())
+    };
+    (0..tokens.len()).find(|at| {
+        is_at(*at, &EMIT_ON_CLOSE) || is_at(*at, &EMIT_IMMEDIATELY) && at + 2 == tokens.len()
+    })
 }
 
 /// Parses the next `length` tokens as a query. Also returns its text.
@@ -271,7 +309,11 @@ fn query_of(c: &mut TokenCursor<'_>, length: usize) -> Result<(Box<ast::Query>, 
     Ok((query, c.text()[start..c.byte()].trim_end().to_string()))
 }
 
-fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) -> Result<CreateTree> {
+fn parse_relation(
+    c: &mut TokenCursor<'_>,
+    kind: RelationKind,
+    temporary: bool,
+) -> Result<CreateTree> {
     let if_not_exists = c.if_not_exists();
     let name = c.object_name()?;
     let mut tree = CreateTree {
@@ -314,9 +356,15 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
         parse_columns(c, &mut tree)?;
     }
     // A watermark's days are those of a time zone, which its definition must name.
-    tree.options_at = tree.watermark.as_ref().map(|_| c.byte().min(c.byte_range().1) - c.byte_range().0);
+    tree.options_at =
+        tree.watermark.as_ref().map(|_| c.byte().min(c.byte_range().1) - c.byte_range().0);
     let has_no_columns = tree.columns.is_empty() && tree.likes.is_empty();
-    let others = if tree.primary_key.is_empty() && tree.watermark.is_none() && tree.constraints.is_empty() { "" } else { ", " };
+    let others =
+        if tree.primary_key.is_empty() && tree.watermark.is_none() && tree.constraints.is_empty() {
+            ""
+        } else {
+            ", "
+        };
     loop {
         if c.eat_words(&["append", "only"]) && kind == RelationKind::Table {
             tree.append_only = true;
@@ -326,22 +374,32 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
         } else if temporary && c.eat_words(&["on", "commit", "drop"]) {
             tree.is_dropped_at_commit = true;
         } else if temporary && c.at_words(&["on", "commit"]) {
-            return Err(c.refuse("ON COMMIT DELETE ROWS").with_hint("Use ON COMMIT DROP, or TRUNCATE the table."));
+            return Err(c
+                .refuse("ON COMMIT DELETE ROWS")
+                .with_hint("Use ON COMMIT DROP, or TRUNCATE the table."));
         } else if kind == RelationKind::Table && c.eat_words(&["on", "conflict"]) {
             tree.on_duplicate = Some(on_duplicate(c)?);
         } else if c.at_words(&["with", "version", "column"]) {
-            return Err(c.refuse("WITH VERSION COLUMN").with_hint("Use INSERT ... ON CONFLICT DO UPDATE ... WHERE."));
+            return Err(c
+                .refuse("WITH VERSION COLUMN")
+                .with_hint("Use INSERT ... ON CONFLICT DO UPDATE ... WHERE."));
         } else if c.at_words(&["inherits"]) || c.at_words(&["partition"]) {
             return Err(c.refuse("table inheritance or partitioning"));
         } else if kind != RelationKind::Sink && c.eat_words(&["include"]) {
             include(c, &mut tree)?;
         } else if c.eat_words(&["with"]) {
-            tree.options_at = (kind == RelationKind::Sink || tree.watermark.is_some()).then(|| c.byte() - c.byte_range().0);
+            tree.options_at = (kind == RelationKind::Sink || tree.watermark.is_some())
+                .then(|| c.byte() - c.byte_range().0);
             tree.options.extend(options(c)?);
-            let is_about_time = |name: &str| kind != RelationKind::Sink && (name.starts_with("watermark.") || name == "retention_seconds");
+            let is_about_time = |name: &str| {
+                kind != RelationKind::Sink
+                    && (name.starts_with("watermark.") || name == "retention_seconds")
+            };
             tree.time_options.extend(tree.options.extract_if(.., |name, _| is_about_time(name)));
             tree.zone = tree.options_at.and_then(|_| tree.options.remove("timezone")).or(tree.zone);
-        } else if kind == RelationKind::Sink && (c.at_words(&EMIT_ON_CLOSE) || c.at_words(&EMIT_IMMEDIATELY)) {
+        } else if kind == RelationKind::Sink
+            && (c.at_words(&EMIT_ON_CLOSE) || c.at_words(&EMIT_IMMEDIATELY))
+        {
             tree.emits_on_close = parse_emit(c);
         } else if c.eat_words(&["format"]) {
             tree.format = c.identifier()?.to_lowercase();
@@ -359,7 +417,10 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
             c.expect_words(&["table"])?;
             tree.captured = Some((source, c.string()?));
         } else if kind == RelationKind::Sink && c.eat_words(&["into"]) {
-            tree.into = Some((c.object_name()?, if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() }));
+            tree.into = Some((
+                c.object_name()?,
+                if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() },
+            ));
         } else if kind == RelationKind::Sink && c.eat_words(&["as"]) {
             tree.query = Some(sink_query(c)?);
         } else if kind == RelationKind::Table && c.at_words(&["as"]) {
@@ -367,14 +428,23 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
             tree.query = Some(parse_query(c)?);
             tree.has_no_data = has_no_data(c);
         } else {
-            let has_schema = ["schema.registry", "schema.location"].iter().any(|name| tree.encode_options.contains_key(*name));
-            let has_connector = ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
+            let has_schema = ["schema.registry", "schema.location"]
+                .iter()
+                .any(|name| tree.encode_options.contains_key(*name));
+            let has_connector =
+                ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
             let may_sample = has_connector && (tree.has_star || tree.columns.is_empty());
-            if has_no_columns && kind != RelationKind::Sink && (has_schema || may_sample || tree.captured.is_some()) {
+            if has_no_columns
+                && kind != RelationKind::Sink
+                && (has_schema || may_sample || tree.captured.is_some())
+            {
                 let (start, end) = c.byte_range();
                 let after = &c.text()[columns_at..end];
                 // `*` stands for the discovered columns.
-                let star = after.trim_start().strip_prefix('*').map(|rest| rest.trim_start().trim_start_matches(','));
+                let star = after
+                    .trim_start()
+                    .strip_prefix('*')
+                    .map(|rest| rest.trim_start().trim_start_matches(','));
                 let (before, after) = (&c.text()[start..columns_at], star.unwrap_or(after));
                 let (open, close) = if has_list { ("", others) } else { (" (", ")") };
                 tree.without_columns = Some((format!("{before}{open}"), format!("{close}{after}")));
@@ -411,7 +481,11 @@ fn include(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
                 .with_position(position));
         }
     };
-    let name = if c.eat_words(&["as"]) { c.identifier()? } else { format!("_message_{}", what.replace('.', "_")) };
+    let name = if c.eat_words(&["as"]) {
+        c.identifier()?
+    } else {
+        format!("_message_{}", what.replace('.', "_"))
+    };
     tree.options.insert(format!("include.{what}"), name.clone());
     tree.columns.push(ColumnTree {
         name: LocatedName { name, position },
@@ -456,12 +530,21 @@ fn parse_columns(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
             let column = parse_column(c, &mut tree.constraints)?;
             tree.columns.push(column);
             if tree.columns.len() > super::MAX_COLUMNS {
-                return Err(Error::user(SqlState("54011"), format!("tables can have at most {} columns", super::MAX_COLUMNS)));
+                return Err(Error::user(
+                    SqlState("54011"),
+                    format!("tables can have at most {} columns", super::MAX_COLUMNS),
+                ));
             }
         }
-        for key in tree.constraints.extract_if(.., |constraint| matches!(constraint.kind, ConstraintKind::PrimaryKey)) {
+        for key in tree
+            .constraints
+            .extract_if(.., |constraint| matches!(constraint.kind, ConstraintKind::PrimaryKey))
+        {
             if !tree.primary_key.is_empty() {
-                let error = Error::user(SqlState::INVALID_TABLE_DEFINITION, "multiple primary keys are not allowed");
+                let error = Error::user(
+                    SqlState::INVALID_TABLE_DEFINITION,
+                    "multiple primary keys are not allowed",
+                );
                 return Err(error.with_position(key.columns[0].position));
             }
             (tree.primary_key, tree.key_name) = (key.columns, key.name);
@@ -475,8 +558,17 @@ fn parse_columns(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
 }
 
 fn parse_like(c: &mut TokenCursor<'_>, after: usize) -> Result<LikeTree> {
-    const ALL: [&str; 9] =
-        ["comments", "compression", "constraints", "defaults", "generated", "identity", "indexes", "statistics", "storage"];
+    const ALL: [&str; 9] = [
+        "comments",
+        "compression",
+        "constraints",
+        "defaults",
+        "generated",
+        "identity",
+        "indexes",
+        "statistics",
+        "storage",
+    ];
     let mut like = LikeTree { table: c.object_name()?, after, including: Vec::new() };
     loop {
         let is_included = c.eat_words(&["including"]);
@@ -486,7 +578,11 @@ fn parse_like(c: &mut TokenCursor<'_>, after: usize) -> Result<LikeTree> {
         let meant = if c.eat_words(&["all"]) {
             ALL.to_vec()
         } else {
-            vec![ALL.into_iter().find(|word| c.eat_words(&[word])).ok_or_else(|| c.syntax_error())?]
+            vec![
+                ALL.into_iter()
+                    .find(|word| c.eat_words(&[word]))
+                    .ok_or_else(|| c.syntax_error())?,
+            ]
         };
         like.including.retain(|word| !meant.contains(word));
         like.including.extend(meant.into_iter().filter(|_| is_included));
@@ -502,25 +598,37 @@ fn parse_watermark(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()>
     c.expect_words(&["as"])?;
     tree.watermark = Some((column, expression(c)?));
     if c.at_words(&["with", "ttl"]) {
-        return Err(c.refuse("WATERMARK ... WITH TTL").with_hint("Use an APPEND ONLY table with retention_seconds."));
+        return Err(c
+            .refuse("WATERMARK ... WITH TTL")
+            .with_hint("Use an APPEND ONLY table with retention_seconds."));
     }
     Ok(())
 }
 
 /// A column definition. Its constraints, but for NOT NULL, are added to the table's.
-pub(super) fn parse_column(c: &mut TokenCursor<'_>, table: &mut Vec<ConstraintTree>) -> Result<ColumnTree> {
+pub(super) fn parse_column(
+    c: &mut TokenCursor<'_>,
+    table: &mut Vec<ConstraintTree>,
+) -> Result<ColumnTree> {
     let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
     let name = LocatedName { name: c.identifier()?, position };
     parse_column_type(c, name, table)
 }
 
 /// What follows the name of a column or a domain.
-pub(super) fn parse_column_type(c: &mut TokenCursor<'_>, name: LocatedName, table: &mut Vec<ConstraintTree>) -> Result<ColumnTree> {
+pub(super) fn parse_column_type(
+    c: &mut TokenCursor<'_>,
+    name: LocatedName,
+    table: &mut Vec<ConstraintTree>,
+) -> Result<ColumnTree> {
     let data_type = c.sqlparser_element(|p| p.parse_data_type())?;
     let serial = sequences::serial(&data_type);
-    let numbered = serial.as_ref().map(|_| SequenceColumn { identity: None, options: SequenceOptions::default() });
+    let numbered = serial
+        .as_ref()
+        .map(|_| SequenceColumn { identity: None, options: SequenceOptions::default() });
     let data_type = serial.unwrap_or(data_type);
-    let mut column = ColumnTree { name, data_type, not_null: false, default: None, generated: None, numbered };
+    let mut column =
+        ColumnTree { name, data_type, not_null: false, default: None, generated: None, numbered };
     loop {
         let name = if c.eat_words(&["constraint"]) { Some(c.identifier()?) } else { None };
         if let Some(constraint) = constraints::parse(c, name, Some(&column.name))? {

@@ -20,7 +20,11 @@ pub(crate) struct TokenCursor<'a> {
 }
 
 impl<'a> TokenCursor<'a> {
-    pub(crate) fn new(text: &'a str, positions: &'a Arc<TextPositions>, tokens: &'a [TokenWithSpan]) -> Self {
+    pub(crate) fn new(
+        text: &'a str,
+        positions: &'a Arc<TextPositions>,
+        tokens: &'a [TokenWithSpan],
+    ) -> Self {
         TokenCursor { text, positions, tokens, next: 0 }
     }
 
@@ -69,7 +73,10 @@ impl<'a> TokenCursor<'a> {
     }
 
     pub(crate) fn at_words(&self, words: &[&str]) -> bool {
-        words.iter().enumerate().all(|(i, w)| self.tokens.get(self.next + i).and_then(word).is_some_and(|t| t == *w))
+        words
+            .iter()
+            .enumerate()
+            .all(|(i, w)| self.tokens.get(self.next + i).and_then(word).is_some_and(|t| t == *w))
     }
 
     pub(crate) fn eat_words(&mut self, words: &[&str]) -> bool {
@@ -100,7 +107,10 @@ impl<'a> TokenCursor<'a> {
     }
 
     pub(crate) fn has_just_passed(&self, token: &Token) -> bool {
-        self.next.checked_sub(1).and_then(|last| self.tokens.get(last)).is_some_and(|t| t.token == *token)
+        self.next
+            .checked_sub(1)
+            .and_then(|last| self.tokens.get(last))
+            .is_some_and(|t| t.token == *token)
     }
 
     pub(crate) fn expect(&mut self, token: &Token) -> Result<()> {
@@ -169,20 +179,31 @@ impl<'a> TokenCursor<'a> {
     }
 
     /// Runs sqlparser at the next token and advances past what it consumed.
-    pub(crate) fn sqlparser<T>(&mut self, parse: impl FnOnce(&mut Parser<'_>) -> Result<T, ParserError>) -> Result<T> {
+    pub(crate) fn sqlparser<T>(
+        &mut self,
+        parse: impl FnOnce(&mut Parser<'_>) -> Result<T, ParserError>,
+    ) -> Result<T> {
         self.sqlparser_until(self.rest().len(), parse)
     }
 
     /// The same for one list element. Only its tokens are passed, because sqlparser copies its input.
-    pub(crate) fn sqlparser_element<T>(&mut self, parse: impl Fn(&mut Parser<'_>) -> Result<T, ParserError>) -> Result<T> {
+    pub(crate) fn sqlparser_element<T>(
+        &mut self,
+        parse: impl Fn(&mut Parser<'_>) -> Result<T, ParserError>,
+    ) -> Result<T> {
         self.sqlparser_before(|_| false, parse)
     }
 
     /// An expression in a column definition. It ends before the constraint NOT NULL, which sqlparser would read as IS NOT NULL.
     pub(crate) fn column_expression(&mut self) -> Result<sqlparser::ast::Expr> {
         let rest = self.rest();
-        let is = |at: usize, wanted: &str| rest.get(at).and_then(word).is_some_and(|word| word == wanted);
-        self.sqlparser_before(|at| at > 0 && is(at, "not") && is(at + 1, "null") && !is(at - 1, "is"), |p| p.parse_expr())
+        let is = |at: usize, wanted: &str| {
+            rest.get(at).and_then(word).is_some_and(|word| word == wanted)
+        };
+        self.sqlparser_before(
+            |at| at > 0 && is(at, "not") && is(at + 1, "null") && !is(at - 1, "is"),
+            |p| p.parse_expr(),
+        )
     }
 
     /// Parses up to the end of a list element, or up to the first position outside brackets for which `ends` holds.
@@ -208,11 +229,19 @@ impl<'a> TokenCursor<'a> {
         }
     }
 
-    fn sqlparser_until<T>(&mut self, end: usize, parse: impl FnOnce(&mut Parser<'_>) -> Result<T, ParserError>) -> Result<T> {
+    fn sqlparser_until<T>(
+        &mut self,
+        end: usize,
+        parse: impl FnOnce(&mut Parser<'_>) -> Result<T, ParserError>,
+    ) -> Result<T> {
         let rest = &self.rest()[..end];
         let beyond = self.rest().len() - end;
-        let dialect = PostgresDialect { has_versions: rest.iter().any(|t| word(t).as_deref() == Some("system_time")) };
-        let mut parser = Parser::new(&dialect).with_recursion_limit(RECURSION_LIMIT).with_tokens_with_locations(rest.to_vec());
+        let dialect = PostgresDialect {
+            has_versions: rest.iter().any(|t| word(t).as_deref() == Some("system_time")),
+        };
+        let mut parser = Parser::new(&dialect)
+            .with_recursion_limit(RECURSION_LIMIT)
+            .with_tokens_with_locations(rest.to_vec());
         match parse(&mut parser) {
             Ok(tree) => {
                 // Count the unconsumed tokens: the parser's own index is that of the previous token, which needs a special case at the start.
@@ -223,7 +252,13 @@ impl<'a> TokenCursor<'a> {
                 self.next = self.tokens.len() - left;
                 Ok(tree)
             }
-            Err(e) => Err(text::parser_error(e, rest, parser.get_current_index(), self.positions, self.text)),
+            Err(e) => Err(text::parser_error(
+                e,
+                rest,
+                parser.get_current_index(),
+                self.positions,
+                self.text,
+            )),
         }
     }
 }

@@ -30,7 +30,11 @@ pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<DatabaseTree>> {
     while c.peek().is_some() {
         let option = c.identifier()?;
         c.eat(&Token::Eq);
-        let value = if c.peek().is_some_and(|next| matches!(next.token, Token::Word(_))) { c.identifier()? } else { c.string()? };
+        let value = if c.peek().is_some_and(|next| matches!(next.token, Token::Word(_))) {
+            c.identifier()?
+        } else {
+            c.string()?
+        };
         // Accept only values that match the fixed settings of every database.
         let accepted: &[&str] = match option.as_str() {
             "owner" => {
@@ -45,7 +49,9 @@ pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<DatabaseTree>> {
             _ => &[],
         };
         if value != "default" && !accepted.contains(&value.to_lowercase().as_str()) {
-            return Err(c.refuse(&format!("CREATE DATABASE with {} {value}", option.to_uppercase())));
+            return Err(
+                c.refuse(&format!("CREATE DATABASE with {} {value}", option.to_uppercase()))
+            );
         }
     }
     Ok(Some(DatabaseTree::Create { name, owner, if_not_exists }))

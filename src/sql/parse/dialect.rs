@@ -48,7 +48,10 @@ fn is_custom_type(token: &Token) -> bool {
     ];
     !RESERVED.iter().any(|word| is_word(token, word))
         && matches!(token, Token::Word(_))
-        && matches!(Parser::new(&STOCK).with_tokens(vec![token.clone()]).parse_data_type(), Ok(DataType::Custom(..)))
+        && matches!(
+            Parser::new(&STOCK).with_tokens(vec![token.clone()]).parse_data_type(),
+            Ok(DataType::Custom(..))
+        )
 }
 
 /// Whether a bracket that was just opened holds VALUES, or a query whose first part has brackets of its own.
@@ -66,23 +69,34 @@ fn starts_query(parser: &Parser<'_>) -> bool {
     }
     let (mut depth, mut next) = (opened, opened);
     while depth > 0 && *at(next) != Token::EOF {
-        depth = depth + usize::from(*at(next) == Token::LParen) - usize::from(*at(next) == Token::RParen);
+        depth = depth + usize::from(*at(next) == Token::LParen)
+            - usize::from(*at(next) == Token::RParen);
         next += 1;
     }
-    ["union", "intersect", "except", "limit", "offset", "fetch"].iter().any(|word| is_word(at(next), word))
+    ["union", "intersect", "except", "limit", "offset", "fetch"]
+        .iter()
+        .any(|word| is_word(at(next), word))
 }
 
 /// ESCAPE before more than the one constant that sqlparser takes. It is parsed as an operator on the pattern.
 fn is_computed_escape(parser: &Parser<'_>) -> bool {
     let [first, second, third] = parser.peek_tokens_ref().map(|token| &token.token);
     is_word(first, "escape")
-        && matches!((second, third), (Token::LParen, _) | (Token::Word(_), Token::LParen) | (_, Token::DoubleColon | Token::StringConcat))
+        && matches!(
+            (second, third),
+            (Token::LParen, _)
+                | (Token::Word(_), Token::LParen)
+                | (_, Token::DoubleColon | Token::StringConcat)
+        )
         && !is_word(second, "from")
 }
 
 /// `<+>`, which the tokenizer takes apart.
 fn is_l1_distance(parser: &Parser<'_>) -> bool {
-    matches!(parser.peek_tokens_ref().map(|token| &token.token), [Token::Lt, Token::Plus, Token::Gt])
+    matches!(
+        parser.peek_tokens_ref().map(|token| &token.token),
+        [Token::Lt, Token::Plus, Token::Gt]
+    )
 }
 
 /// Expressions of PostgreSQL that start with a word which sqlparser would take for a column or call.
@@ -92,12 +106,22 @@ fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> 
     if starts_query(parser) {
         return parser.parse_query().map(|query| Some(Expr::Subquery(query)));
     }
-    if (is_string(second) && is_custom_type(first)) || (is_word(first, "interval") && *second == Token::LParen && is_string(fifth)) {
+    if (is_string(second) && is_custom_type(first))
+        || (is_word(first, "interval") && *second == Token::LParen && is_string(fifth))
+    {
         let (data_type, value) = (parser.parse_data_type()?, parser.parse_value()?);
-        return Ok(Some(Expr::TypedString(TypedString { data_type, value, uses_odbc_syntax: false })));
+        return Ok(Some(Expr::TypedString(TypedString {
+            data_type,
+            value,
+            uses_odbc_syntax: false,
+        })));
     }
-    let is_operand = !matches!(second, Token::Comma | Token::RParen | Token::Eq | Token::EOF) && !is_word(second, "from");
-    if let Some(prefix) = ["SYMMETRIC", "ASYMMETRIC", "VARIADIC"].into_iter().find(|word| is_word(first, word) && is_operand) {
+    let is_operand = !matches!(second, Token::Comma | Token::RParen | Token::Eq | Token::EOF)
+        && !is_word(second, "from");
+    if let Some(prefix) = ["SYMMETRIC", "ASYMMETRIC", "VARIADIC"]
+        .into_iter()
+        .find(|word| is_word(first, word) && is_operand)
+    {
         parser.next_token();
         let value = Box::new(parser.parse_subexpr(STOCK.prec_value(Precedence::Between))?);
         return Ok(Some(Expr::Prefixed { prefix: Ident::new(prefix), value }));
@@ -106,12 +130,21 @@ fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> 
         let root = Expr::Identifier(parser.parse_identifier()?);
         let left = Box::new(parser.parse_compound_expr(root, Vec::new())?);
         parser.expect_token(&Token::Eq)?;
-        return Ok(Some(Expr::BinaryOp { left, op: BinaryOperator::Assignment, right: Box::new(parser.parse_expr()?) }));
+        return Ok(Some(Expr::BinaryOp {
+            left,
+            op: BinaryOperator::Assignment,
+            right: Box::new(parser.parse_expr()?),
+        }));
     }
     if parser.parse_keywords(&[Keyword::GROUPING, Keyword::SETS]) {
         parser.expect_token(&Token::LParen)?;
-        let set =
-            |p: &mut Parser<'_>| Ok(if p.consume_tokens(&[Token::LParen, Token::RParen]) { Vec::new() } else { vec![p.parse_expr()?] });
+        let set = |p: &mut Parser<'_>| {
+            Ok(if p.consume_tokens(&[Token::LParen, Token::RParen]) {
+                Vec::new()
+            } else {
+                vec![p.parse_expr()?]
+            })
+        };
         let sets = parser.parse_comma_separated(set)?;
         return parser.expect_token(&Token::RParen).map(|_| Some(Expr::GroupingSets(sets)));
     }
@@ -123,12 +156,18 @@ fn signed_operator(token: &Token) -> Option<(BinaryOperator, UnaryOperator)> {
     use BinaryOperator as B;
     let Token::CustomBinaryOperator(written) = token else { return None };
     let unsigned = written.strip_suffix(['-', '+'])?;
-    let op = [B::Arrow, B::LongArrow, B::Gt, B::GtEq, B::Lt, B::LtEq, B::NotEq].into_iter().find(|op| op.to_string() == unsigned)?;
+    let op = [B::Arrow, B::LongArrow, B::Gt, B::GtEq, B::Lt, B::LtEq, B::NotEq]
+        .into_iter()
+        .find(|op| op.to_string() == unsigned)?;
     Some((op, if written.ends_with('-') { UnaryOperator::Minus } else { UnaryOperator::Plus }))
 }
 
 /// The right operand of an operator of some precedence, after its sign was consumed.
-fn signed_operand(parser: &mut Parser<'_>, op: UnaryOperator, precedence: u8) -> Result<Expr, ParserError> {
+fn signed_operand(
+    parser: &mut Parser<'_>,
+    op: UnaryOperator,
+    precedence: u8,
+) -> Result<Expr, ParserError> {
     let mut operand = Expr::UnaryOp { op, expr: Box::new(parser.parse_subexpr(ABOVE_SIGNS)?) };
     while let Some(next) = Some(parser.get_next_precedence()?).filter(|next| *next > precedence) {
         operand = parser.parse_infix(operand, next)?;
@@ -176,27 +215,46 @@ impl Dialect for PostgresDialect {
             _ => return keyword_prefix(parser).transpose(),
         };
         parser.next_token();
-        Some(parser.parse_subexpr(precedence).map(|expr| Expr::UnaryOp { op, expr: Box::new(expr) }))
+        Some(
+            parser.parse_subexpr(precedence).map(|expr| Expr::UnaryOp { op, expr: Box::new(expr) }),
+        )
     }
 
     /// `a IS DISTINCT FROM b AND c`: the right side ends before AND.
-    fn parse_infix(&self, parser: &mut Parser<'_>, left: &Expr, precedence: u8) -> Option<Result<Expr, ParserError>> {
+    fn parse_infix(
+        &self,
+        parser: &mut Parser<'_>,
+        left: &Expr,
+        precedence: u8,
+    ) -> Option<Result<Expr, ParserError>> {
         if is_word(&parser.peek_token_ref().token, "isnull") {
             parser.next_token();
             return Some(Ok(Expr::IsNull(Box::new(left.clone()))));
         }
         if parser.parse_keyword(Keyword::COLLATE) {
-            return Some(parser.parse_object_name(false).map(|collation| Expr::Collate { expr: Box::new(left.clone()), collation }));
+            return Some(
+                parser
+                    .parse_object_name(false)
+                    .map(|collation| Expr::Collate { expr: Box::new(left.clone()), collation }),
+            );
         }
         if is_computed_escape(parser) {
             parser.advance_token();
             let (left, op) = (Box::new(left.clone()), BinaryOperator::Custom("ESCAPE".into()));
-            return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp { left, op, right: Box::new(right) }));
+            return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp {
+                left,
+                op,
+                right: Box::new(right),
+            }));
         }
         if is_l1_distance(parser) {
             (0..3).for_each(|_| parser.advance_token());
             let (left, op) = (Box::new(left.clone()), BinaryOperator::Custom("<+>".into()));
-            return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp { left, op, right: Box::new(right) }));
+            return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp {
+                left,
+                op,
+                right: Box::new(right),
+            }));
         }
         if let Some((op, sign)) = signed_operator(&parser.peek_token_ref().token) {
             parser.advance_token();
@@ -207,11 +265,21 @@ impl Dialect for PostgresDialect {
             }));
         }
         // The parser takes ANY and ALL behind comparisons only.
-        if let [op @ (Token::CustomBinaryOperator(_) | Token::ShiftLeft | Token::ShiftRight | Token::Overlap), word, Token::LParen] =
-            parser.peek_tokens_ref().map(|token| &token.token)
+        if let [
+            op @ (Token::CustomBinaryOperator(_)
+            | Token::ShiftLeft
+            | Token::ShiftRight
+            | Token::Overlap),
+            word,
+            Token::LParen,
+        ] = parser.peek_tokens_ref().map(|token| &token.token)
             && ["any", "some", "all"].iter().any(|name| is_word(word, name))
         {
-            let (left, compare_op, is_all) = (Box::new(left.clone()), BinaryOperator::Custom(op.to_string()), is_word(word, "all"));
+            let (left, compare_op, is_all) = (
+                Box::new(left.clone()),
+                BinaryOperator::Custom(op.to_string()),
+                is_word(word, "all"),
+            );
             parser.advance_token();
             parser.advance_token();
             return Some(parser.parse_prefix().map(Box::new).map(|right| match is_all {
@@ -219,7 +287,8 @@ impl Dialect for PostgresDialect {
                 false => Expr::AnyOp { left, compare_op, right, is_some: false },
             }));
         }
-        let not = parser.parse_keywords(&[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM]);
+        let not =
+            parser.parse_keywords(&[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM]);
         if !not && !parser.parse_keywords(&[Keyword::IS, Keyword::DISTINCT, Keyword::FROM]) {
             return None;
         }
@@ -239,15 +308,24 @@ impl Dialect for PostgresDialect {
         }
         match &parser.peek_token_ref().token {
             Token::Lt if is_l1_distance(parser) => Some(Ok(STOCK.prec_value(Precedence::PgOther))),
-            Token::Tilde | Token::TildeAsterisk | Token::ExclamationMarkTilde | Token::ExclamationMarkTildeAsterisk | Token::Spaceship => {
+            Token::Tilde
+            | Token::TildeAsterisk
+            | Token::ExclamationMarkTilde
+            | Token::ExclamationMarkTildeAsterisk
+            | Token::Spaceship => Some(Ok(STOCK.prec_value(Precedence::PgOther))),
+            Token::Word(w) if w.keyword == Keyword::OPERATOR => {
                 Some(Ok(STOCK.prec_value(Precedence::PgOther)))
             }
-            Token::Word(w) if w.keyword == Keyword::OPERATOR => Some(Ok(STOCK.prec_value(Precedence::PgOther))),
             // Operators of other dialects, which PostgreSQL takes for an alias.
             Token::Word(w)
                 if matches!(
                     w.keyword,
-                    Keyword::MEMBER | Keyword::MATCH | Keyword::DIV | Keyword::REGEXP | Keyword::RLIKE | Keyword::XOR
+                    Keyword::MEMBER
+                        | Keyword::MATCH
+                        | Keyword::DIV
+                        | Keyword::REGEXP
+                        | Keyword::RLIKE
+                        | Keyword::XOR
                 ) && ends_item(&parser.peek_nth_token_ref(1).token) =>
             {
                 Some(Ok(STOCK.prec_unknown()))
@@ -331,13 +409,19 @@ mod tests {
     /// With a bracket around every operator.
     fn explicit(expr: &Expr) -> String {
         match expr {
-            Expr::BinaryOp { left, op, right } => format!("({} {op} {})", explicit(left), explicit(right)),
+            Expr::BinaryOp { left, op, right } => {
+                format!("({} {op} {})", explicit(left), explicit(right))
+            }
             Expr::UnaryOp { op, expr } => format!("({op} {})", explicit(expr)),
             Expr::IsDistinctFrom(a, b) => format!("({} <> {})", explicit(a), explicit(b)),
             Expr::IsNotDistinctFrom(a, b) => format!("({} = {})", explicit(a), explicit(b)),
             Expr::IsNull(e) => format!("({} null)", explicit(e)),
-            Expr::Like { expr, pattern, .. } => format!("({} like {})", explicit(expr), explicit(pattern)),
-            Expr::Between { expr, low, high, .. } => format!("({} in {}..{})", explicit(expr), explicit(low), explicit(high)),
+            Expr::Like { expr, pattern, .. } => {
+                format!("({} like {})", explicit(expr), explicit(pattern))
+            }
+            Expr::Between { expr, low, high, .. } => {
+                format!("({} in {}..{})", explicit(expr), explicit(low), explicit(high))
+            }
             Expr::Cast { expr, data_type, .. } => format!("({}::{data_type})", explicit(expr)),
             Expr::Nested(e) => explicit(e),
             other => other.to_string(),
@@ -349,7 +433,10 @@ mod tests {
         for (text, expected) in [
             ("a IS DISTINCT FROM b AND c", "((a <> b) AND c)"),
             ("x AND a IS DISTINCT FROM b OR c", "((x AND (a <> b)) OR c)"),
-            ("NOT a IS NOT DISTINCT FROM b AND c IS DISTINCT FROM d AND e", "(((NOT (a = b)) AND (c <> d)) AND e)"),
+            (
+                "NOT a IS NOT DISTINCT FROM b AND c IS DISTINCT FROM d AND e",
+                "(((NOT (a = b)) AND (c <> d)) AND e)",
+            ),
             ("a IS DISTINCT FROM (b AND c)", "(a <> (b AND c))"),
             ("a IS DISTINCT FROM b + 1 > c", "(a <> ((b + 1) > c))"),
             ("NOT a = b", "(NOT (a = b))"),

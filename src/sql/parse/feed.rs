@@ -26,7 +26,9 @@ pub(super) fn parse_subscribe(c: &mut TokenCursor<'_>, to: FeedDestination) -> R
     c.expect_words(&["subscribe"])?;
     c.eat_words(&["to"]);
     if c.at(&Token::LParen) {
-        return Err(c.refuse("SUBSCRIBE to a query").with_hint("Create a materialized view of it, and subscribe to that."));
+        return Err(c
+            .refuse("SUBSCRIBE to a query")
+            .with_hint("Create a materialized view of it, and subscribe to that."));
     }
     let name = c.object_name()?;
     let (mut has_snapshot, mut has_progress) = (None, false);
@@ -72,7 +74,8 @@ fn epoch(c: &mut TokenCursor<'_>) -> Result<u64> {
 pub(super) fn parse_cursor(c: &mut TokenCursor<'_>, cursor: String) -> Result<StatementTree> {
     c.expect_words(&["for"])?;
     let name = c.object_name()?;
-    let call = |c: &mut TokenCursor<'_>| c.expect(&Token::LParen).and_then(|()| c.expect(&Token::RParen));
+    let call =
+        |c: &mut TokenCursor<'_>| c.expect(&Token::LParen).and_then(|()| c.expect(&Token::RParen));
     let begin = if c.eat_words(&["full"]) {
         FeedBegin::Snapshot
     } else if !c.eat_words(&["since"]) {
@@ -88,7 +91,14 @@ pub(super) fn parse_cursor(c: &mut TokenCursor<'_>, cursor: String) -> Result<St
     } else {
         FeedBegin::Timestamp(epoch(c)?)
     };
-    let tree = FeedTree { name, begin, has_progress: false, upto: None, is_subscription: true, to: FeedDestination::Cursor(cursor) };
+    let tree = FeedTree {
+        name,
+        begin,
+        has_progress: false,
+        upto: None,
+        is_subscription: true,
+        to: FeedDestination::Cursor(cursor),
+    };
     Ok(StatementTree::Subscribe(Box::new(tree)))
 }
 
@@ -110,7 +120,8 @@ pub(super) fn parse_subscription(c: &mut TokenCursor<'_>) -> Result<Subscription
     let options = if c.eat_words(&["with"]) { options(c)? } else { BTreeMap::new() };
     if let Some(other) = options.keys().find(|name| *name != "retention") {
         let message = format!("unknown option \"{other}\" of a subscription");
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint("There is retention = '1 day'."));
+        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
+            .with_hint("There is retention = '1 day'."));
     }
     Ok(SubscriptionTree { name, if_not_exists, of, options })
 }

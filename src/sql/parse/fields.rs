@@ -10,8 +10,15 @@ const ALL: &str = "\u{3}";
 /// Rewrites each `.*` after a parenthesis.
 pub(super) fn with_stars_named(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     for at in 2..tokens.len() {
-        if tokens[at].token == Token::Mul && tokens[at - 1].token == Token::Period && tokens[at - 2].token == Token::RParen {
-            tokens[at].token = Token::Word(Word { value: ALL.into(), quote_style: Some('"'), keyword: Keyword::NoKeyword });
+        if tokens[at].token == Token::Mul
+            && tokens[at - 1].token == Token::Period
+            && tokens[at - 2].token == Token::RParen
+        {
+            tokens[at].token = Token::Word(Word {
+                value: ALL.into(),
+                quote_style: Some('"'),
+                keyword: Keyword::NoKeyword,
+            });
         }
     }
     tokens

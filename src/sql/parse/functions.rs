@@ -33,12 +33,17 @@ fn is_word(token: &TokenWithSpan, word: &str) -> bool {
 /// Whether the clauses of CREATE FUNCTION name a language that is parsed here.
 fn is_procedural(c: &TokenCursor<'_>) -> bool {
     let is_language = |token: &TokenWithSpan| {
-        let name = if let Token::SingleQuotedString(name) = &token.token { name.clone() } else { token.token.to_string() };
+        let name = if let Token::SingleQuotedString(name) = &token.token {
+            name.clone()
+        } else {
+            token.token.to_string()
+        };
         ["javascript", "python", "link"].iter().any(|known| name.eq_ignore_ascii_case(known))
     };
-    c.rest()
-        .windows(2)
-        .any(|pair| is_word(&pair[0], "language") && is_language(&pair[1]) || is_word(&pair[0], "using") && is_word(&pair[1], "link"))
+    c.rest().windows(2).any(|pair| {
+        is_word(&pair[0], "language") && is_language(&pair[1])
+            || is_word(&pair[0], "using") && is_word(&pair[1], "link")
+    })
 }
 
 pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree>> {
@@ -68,7 +73,9 @@ pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree>> {
         options: None,
     };
     if is_aggregate && c.at(&Token::LParen) {
-        return Err(c.refuse("CREATE AGGREGATE with a state function").with_hint("Use LANGUAGE javascript or LANGUAGE python."));
+        return Err(c
+            .refuse("CREATE AGGREGATE with a state function")
+            .with_hint("Use LANGUAGE javascript or LANGUAGE python."));
     }
     while c.peek().is_some() {
         if !clause(c, &mut tree)? {
@@ -89,10 +96,16 @@ fn arguments(c: &mut TokenCursor<'_>) -> Result<Vec<ast::OperateFunctionArg>> {
             return Err(c.refuse(&format!("an argument that is {}", mode.to_uppercase())));
         }
         c.eat_words(&["in"]);
-        let is_end = |c: &TokenCursor<'_>| c.at(&Token::Comma) || c.at(&Token::RParen) || c.at(&Token::Eq) || c.at_words(&["default"]);
+        let is_end = |c: &TokenCursor<'_>| {
+            c.at(&Token::Comma)
+                || c.at(&Token::RParen)
+                || c.at(&Token::Eq)
+                || c.at_words(&["default"])
+        };
         let mut ahead = c.clone();
         let is_unnamed = ahead.sqlparser_element(|p| p.parse_data_type()).is_ok() && is_end(&ahead);
-        let name = if is_unnamed { None } else { Some(ast::Ident::with_quote('"', c.identifier()?)) };
+        let name =
+            if is_unnamed { None } else { Some(ast::Ident::with_quote('"', c.identifier()?)) };
         let data_type = c.sqlparser_element(|p| p.parse_data_type())?;
         let has_default = c.eat_words(&["default"]) || c.eat(&Token::Eq);
         let default_expr = has_default.then(|| super::create::expression(c)).transpose()?;
@@ -109,10 +122,16 @@ fn clause(c: &mut TokenCursor<'_>, tree: &mut FunctionTree) -> Result<bool> {
         tree.strict.replace(true).is_none()
     } else if c.eat_words(&["called", "on", "null", "input"]) {
         tree.strict.replace(false).is_none()
-    } else if let Some((_, volatility)) = volatilities.into_iter().find(|(word, _)| c.eat_words(&[word])) {
+    } else if let Some((_, volatility)) =
+        volatilities.into_iter().find(|(word, _)| c.eat_words(&[word]))
+    {
         tree.volatility.replace(volatility).is_none()
     } else if c.eat_words(&["returns"]) {
-        let kind = if c.eat_words(&["setof"]) { ast::FunctionReturnType::SetOf } else { ast::FunctionReturnType::DataType };
+        let kind = if c.eat_words(&["setof"]) {
+            ast::FunctionReturnType::SetOf
+        } else {
+            ast::FunctionReturnType::DataType
+        };
         tree.returns.replace(kind(c.sqlparser_element(|p| p.parse_data_type())?)).is_none()
     } else if c.eat_words(&["language"]) {
         tree.language.replace(word_or_string(c)?.to_lowercase()).is_none()
@@ -131,15 +150,34 @@ fn clause(c: &mut TokenCursor<'_>, tree: &mut FunctionTree) -> Result<bool> {
             }
             _ => tree.options.get_or_insert_default().insert(name, value).is_none(),
         }
-    } else if [["parallel", "safe"], ["security", "invoker"], ["runtime", "quickjs"]].iter().any(|words| c.eat_words(words))
+    } else if [["parallel", "safe"], ["security", "invoker"], ["runtime", "quickjs"]]
+        .iter()
+        .any(|words| c.eat_words(words))
         || tree.is_aggregate && c.eat_words(&["append", "only"])
     {
         // These say what always holds, or what an aggregate without retract() shows by itself.
         true
     } else {
-        let known = ["parallel", "security", "leakproof", "cost", "rows", "set", "window", "support", "transform", "runtime", "using"];
-        let word = c.peek_word().filter(|word| known.contains(&word.as_str())).ok_or_else(|| c.syntax_error())?;
-        return Err(c.refuse(&format!("{} in a function that is not written in SQL", word.to_uppercase())));
+        let known = [
+            "parallel",
+            "security",
+            "leakproof",
+            "cost",
+            "rows",
+            "set",
+            "window",
+            "support",
+            "transform",
+            "runtime",
+            "using",
+        ];
+        let word = c
+            .peek_word()
+            .filter(|word| known.contains(&word.as_str()))
+            .ok_or_else(|| c.syntax_error())?;
+        return Err(
+            c.refuse(&format!("{} in a function that is not written in SQL", word.to_uppercase()))
+        );
     })
 }
 
@@ -147,7 +185,9 @@ fn clause(c: &mut TokenCursor<'_>, tree: &mut FunctionTree) -> Result<bool> {
 fn dumped_setting(c: &mut TokenCursor<'_>) -> Result<Option<(String, String)>> {
     let mut ahead = c.clone();
     let name = ahead.eat_words(&["set"]).then(|| ahead.identifier().ok()).flatten();
-    let Some(name) = name.as_deref().and_then(|name| name.strip_prefix("eddyline.")) else { return Ok(None) };
+    let Some(name) = name.as_deref().and_then(|name| name.strip_prefix("eddyline.")) else {
+        return Ok(None);
+    };
     ahead.expect_words(&["to"])?;
     *c = ahead;
     Ok(Some((name.to_owned(), c.string()?)))
@@ -167,11 +207,18 @@ fn word_or_string(c: &mut TokenCursor<'_>) -> Result<String> {
 fn parse_drop(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     let (if_exists, mut aggregates) = (c.eat_words(&["if", "exists"]), Vec::new());
     while aggregates.is_empty() || c.eat(&Token::Comma) {
-        aggregates.push(ast::FunctionDesc { name: c.object_name()?, args: c.at(&Token::LParen).then(|| arguments(c)).transpose()? });
+        aggregates.push(ast::FunctionDesc {
+            name: c.object_name()?,
+            args: c.at(&Token::LParen).then(|| arguments(c)).transpose()?,
+        });
     }
     let drop_behavior = c.eat_words(&["cascade"]).then_some(ast::DropBehavior::Cascade);
     if drop_behavior.is_none() {
         c.eat_words(&["restrict"]);
     }
-    Ok(StatementTree::Object(Box::new(ObjectTree::DropAggregate(ast::DropFunction { if_exists, func_desc: aggregates, drop_behavior }))))
+    Ok(StatementTree::Object(Box::new(ObjectTree::DropAggregate(ast::DropFunction {
+        if_exists,
+        func_desc: aggregates,
+        drop_behavior,
+    }))))
 }

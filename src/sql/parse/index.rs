@@ -41,7 +41,13 @@ pub(crate) struct IndexKeyTree {
 impl IndexKeyTree {
     pub fn of_column(column: &LocatedName) -> Self {
         let value = ast::Expr::Identifier(ast::Ident::with_quote('"', &column.name));
-        IndexKeyTree { value, position: column.position, class: None, is_descending: false, are_nulls_first: false }
+        IndexKeyTree {
+            value,
+            position: column.position,
+            class: None,
+            is_descending: false,
+            are_nulls_first: false,
+        }
     }
 }
 
@@ -59,22 +65,34 @@ pub(super) fn parse_index(c: &mut TokenCursor<'_>) -> Result<Option<IndexTree>> 
     let table = c.object_name()?;
     let method = if c.eat_words(&["using"]) { Some(c.identifier()?) } else { None };
     let method = method.filter(|method| !matches!(method.as_str(), "btree" | "hash"));
-    if let Some(method) = method.as_ref().filter(|method| !matches!(method.as_str(), "hnsw" | "ivfflat" | "flat" | "gin")) {
-        return Err(Error::unsupported(format!("index access method \"{method}\" is not supported"))
-            .with_hint("Omit the USING clause to create a default index."));
+    if let Some(method) = method
+        .as_ref()
+        .filter(|method| !matches!(method.as_str(), "hnsw" | "ivfflat" | "flat" | "gin"))
+    {
+        return Err(Error::unsupported(format!(
+            "index access method \"{method}\" is not supported"
+        ))
+        .with_hint("Omit the USING clause to create a default index."));
     }
     let keys = keys(c)?;
     let included = if c.eat_words(&["include"]) { name_list(c)? } else { Vec::new() };
     let are_nulls_equal = constraints::are_nulls_equal(c);
     let mut options = if c.eat_words(&["with"]) { options(c)? } else { BTreeMap::new() };
-    if method.is_none() && options.keys().any(|name| !matches!(name.as_str(), "fillfactor" | "deduplicate_items")) {
+    if method.is_none()
+        && options.keys().any(|name| !matches!(name.as_str(), "fillfactor" | "deduplicate_items"))
+    {
         return Err(c.refuse("this storage parameter of an index"));
     }
-    let is_ignored =
-        |name: &str| method.as_ref().is_none_or(|method| method == "gin" && ["fastupdate", "gin_pending_list_limit"].contains(&name));
-    let ignored = options.extract_if(.., |name, _| is_ignored(name)).map(|(name, _)| name).collect();
+    let is_ignored = |name: &str| {
+        method.as_ref().is_none_or(|method| {
+            method == "gin" && ["fastupdate", "gin_pending_list_limit"].contains(&name)
+        })
+    };
+    let ignored =
+        options.extract_if(.., |name, _| is_ignored(name)).map(|(name, _)| name).collect();
     let method = method.map(|method| (method, options));
-    let mut predicate = if c.eat_words(&["where"]) { Some(c.sqlparser(|p| p.parse_expr())?) } else { None };
+    let mut predicate =
+        if c.eat_words(&["where"]) { Some(c.sqlparser(|p| p.parse_expr())?) } else { None };
     predicate.iter_mut().try_for_each(check_depth)?;
     Ok(Some(IndexTree {
         name,
@@ -103,15 +121,24 @@ pub(super) fn keys(c: &mut TokenCursor<'_>) -> Result<Vec<IndexKeyTree>> {
 
 fn key(c: &mut TokenCursor<'_>) -> Result<IndexKeyTree> {
     let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
-    let is_expression = c.at(&Token::LParen) || c.rest().get(1).is_some_and(|next| matches!(next.token, Token::LParen | Token::Period));
-    let mut value = if is_expression { c.sqlparser_element(|p| p.parse_expr())? } else { IndexKeyTree::of_column(&named(c)?).value };
+    let is_expression = c.at(&Token::LParen)
+        || c.rest().get(1).is_some_and(|next| matches!(next.token, Token::LParen | Token::Period));
+    let mut value = if is_expression {
+        c.sqlparser_element(|p| p.parse_expr())?
+    } else {
+        IndexKeyTree::of_column(&named(c)?).value
+    };
     check_depth(&mut value)?;
     constraints::skip_collation(c)?;
     let mut class = None;
-    while c.peek_word().is_some_and(|word| !matches!(word.as_str(), "asc" | "desc" | "nulls")) && class.is_none() || c.eat(&Token::Period) {
+    while c.peek_word().is_some_and(|word| !matches!(word.as_str(), "asc" | "desc" | "nulls"))
+        && class.is_none()
+        || c.eat(&Token::Period)
+    {
         class = Some(c.identifier()?);
     }
     let is_descending = !c.eat_words(&["asc"]) && c.eat_words(&["desc"]);
-    let are_nulls_first = c.eat_words(&["nulls", "first"]) || !c.eat_words(&["nulls", "last"]) && is_descending;
+    let are_nulls_first =
+        c.eat_words(&["nulls", "first"]) || !c.eat_words(&["nulls", "last"]) && is_descending;
     Ok(IndexKeyTree { value, position, class, is_descending, are_nulls_first })
 }

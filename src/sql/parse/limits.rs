@@ -39,7 +39,8 @@ pub const MAX_TEXT: usize = 16 << 20;
 
 /// Counts brackets, CASEs and set operations before anything recursive looks at the tokens.
 pub(super) fn limit_nesting(tokens: &[TokenWithSpan], positions: &TextPositions) -> Result<()> {
-    let (mut depth, mut sets, mut brackets, mut queries, mut parts) = (0usize, 0usize, 0usize, 0usize, 0usize);
+    let (mut depth, mut sets, mut brackets, mut queries, mut parts) =
+        (0usize, 0usize, 0usize, 0usize, 0usize);
     let mut previous = None;
     for token in tokens {
         // `int[][][]` nests without nesting brackets.
@@ -54,16 +55,20 @@ pub(super) fn limit_nesting(tokens: &[TokenWithSpan], positions: &TextPositions)
         match &token.token {
             Token::LParen | Token::LBracket | Token::LBrace => depth += 1,
             Token::RParen | Token::RBracket | Token::RBrace => depth = depth.saturating_sub(1),
-            Token::Word(w) if w.quote_style.is_none() => match w.value.to_ascii_lowercase().as_str() {
-                "case" => depth += 1,
-                "end" => depth = depth.saturating_sub(1),
-                "union" | "except" | "intersect" => sets += 1,
-                "select" => queries += 1,
-                _ => {}
-            },
+            Token::Word(w) if w.quote_style.is_none() => {
+                match w.value.to_ascii_lowercase().as_str() {
+                    "case" => depth += 1,
+                    "end" => depth = depth.saturating_sub(1),
+                    "union" | "except" | "intersect" => sets += 1,
+                    "select" => queries += 1,
+                    _ => {}
+                }
+            }
             _ => {}
         }
-        let too_many = sets > MAX_SET_OPERATIONS || queries > MAX_SET_OPERATIONS + MAX_RELATIONS || parts > MAX_PARTS;
+        let too_many = sets > MAX_SET_OPERATIONS
+            || queries > MAX_SET_OPERATIONS + MAX_RELATIONS
+            || parts > MAX_PARTS;
         if depth > MAX_NESTING || brackets > MAX_NESTING || too_many {
             return Err(too_deep().with_position(positions.of_location(token.span.start)));
         }
@@ -73,14 +78,23 @@ pub(super) fn limit_nesting(tokens: &[TokenWithSpan], positions: &TextPositions)
 
 fn is_arithmetic(expr: &ast::Expr) -> bool {
     use ast::BinaryOperator as B;
-    matches!(expr, ast::Expr::BinaryOp { op: B::Plus | B::Minus | B::Multiply | B::Divide | B::Modulo | B::PGExp, .. })
+    matches!(
+        expr,
+        ast::Expr::BinaryOp {
+            op: B::Plus | B::Minus | B::Multiply | B::Divide | B::Modulo | B::PGExp,
+            ..
+        }
+    )
 }
 
 fn limit_items(count: usize) -> ControlFlow<Error> {
     if count <= MAX_ITEMS {
         return ControlFlow::Continue(());
     }
-    ControlFlow::Break(Error::user(SqlState("54011"), format!("target lists can have at most {MAX_ITEMS} entries")))
+    ControlFlow::Break(Error::user(
+        SqlState("54011"),
+        format!("target lists can have at most {MAX_ITEMS} entries"),
+    ))
 }
 
 /// The error of a text that is nested too deeply.
@@ -108,7 +122,11 @@ pub(crate) fn check_depth(node: &mut (impl ast::Visit + ast::VisitMut)) -> Resul
     impl Depth {
         fn relation(&mut self) -> ControlFlow<Error> {
             self.relations += 1;
-            if self.relations > MAX_RELATIONS { ControlFlow::Break(too_deep()) } else { ControlFlow::Continue(()) }
+            if self.relations > MAX_RELATIONS {
+                ControlFlow::Break(too_deep())
+            } else {
+                ControlFlow::Continue(())
+            }
         }
     }
     impl ast::Visitor for Depth {

@@ -44,14 +44,19 @@ pub(crate) use bulk_insert::BulkInsertTree;
 pub(crate) use cdc::CdcTree;
 pub(crate) use conflict_target::conflict_target;
 pub(crate) use constraints::{ConstraintKind, ConstraintTree, ReferencesTree};
-pub(crate) use create::{ColumnTree, CopySource, CopyTree, CreateTree, CreateViewTree, LikeTree, LocatedName};
+pub(crate) use create::{
+    ColumnTree, CopySource, CopyTree, CreateTree, CreateViewTree, LikeTree, LocatedName,
+};
 pub(crate) use cursor::{TokenCursor, fold};
 pub(crate) use database::DatabaseTree;
 pub(crate) use feed::{FeedTree, SubscriptionTree};
 pub(crate) use fields::spread;
 pub(crate) use functions::FunctionTree;
 pub(crate) use index::{IndexKeyTree, IndexTree};
-pub use limits::{MAX_ARITHMETIC, MAX_COLUMNS, MAX_DEPTH, MAX_ITEMS, MAX_NESTING, MAX_RELATIONS, MAX_SET_OPERATIONS, MAX_TEXT};
+pub use limits::{
+    MAX_ARITHMETIC, MAX_COLUMNS, MAX_DEPTH, MAX_ITEMS, MAX_NESTING, MAX_RELATIONS,
+    MAX_SET_OPERATIONS, MAX_TEXT,
+};
 pub(crate) use limits::{check_depth, too_deep};
 pub(crate) use objects::ObjectTree;
 pub(crate) use privileges::{GrantTargets, PrivilegeTree};
@@ -66,7 +71,9 @@ pub use weight::of_parsed as weight;
 pub(crate) use weight::of_text as weight_of_text;
 pub(crate) use words::SqlWords;
 
-use crate::statement::{AdminCommand, CursorOptions, FeedDestination, FetchDirection, ParsedStatement};
+use crate::statement::{
+    AdminCommand, CursorOptions, FeedDestination, FetchDirection, ParsedStatement,
+};
 use eddyline_protocol::RelationKind;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName, Statement};
@@ -171,7 +178,11 @@ impl StatementTree {
     pub(crate) fn has_limit(&self) -> bool {
         let StatementTree::Sql(statement) = self else { return false };
         let Statement::Query(query) = statement.as_ref() else { return false };
-        query.fetch.is_some() || matches!(query.limit_clause, Some(ast::LimitClause::LimitOffset { limit: Some(_), .. }))
+        query.fetch.is_some()
+            || matches!(
+                query.limit_clause,
+                Some(ast::LimitClause::LimitOffset { limit: Some(_), .. })
+            )
     }
 
     /// Whether the statement says EMIT ON WINDOW CLOSE.
@@ -192,9 +203,15 @@ pub fn parse(text: &str) -> Result<Vec<ParsedStatement>> {
 }
 
 /// Like `parse`, but first calls `room` with the estimated memory in bytes, and fails if that fails.
-pub fn parse_within(text: &str, room: impl FnOnce(usize) -> Result<()>) -> Result<Vec<ParsedStatement>> {
+pub fn parse_within(
+    text: &str,
+    room: impl FnOnce(usize) -> Result<()>,
+) -> Result<Vec<ParsedStatement>> {
     if text.len() > MAX_TEXT {
-        return Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("a statement may have at most {MAX_TEXT} bytes")));
+        return Err(Error::user(
+            SqlState::LIMIT_EXCEEDED,
+            format!("a statement may have at most {MAX_TEXT} bytes"),
+        ));
     }
     match bulk_insert::long_insert(text) {
         Some(insert) => Ok(vec![insert]),
@@ -211,10 +228,15 @@ fn tokenized(text: &str) -> Result<(Arc<TextPositions>, Vec<TokenWithSpan>)> {
     let tokens = Tokenizer::new(&dialect::PostgresDialect::default(), text)
         .tokenize_with_location()
         .map_err(|e| text::tokenizer_error(e, &positions, text))?;
-    let tokens = tokens.into_iter().filter(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF)).collect();
+    let tokens = tokens
+        .into_iter()
+        .filter(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF))
+        .collect();
     let tokens = conflict_target::with_targets_packed(text, &positions, tokens);
     let tokens = token_rewrites::rewritten(
-        fields::with_stars_named(using::with_aliases_inside(token_rewrites::with_strings_joined(tokens))),
+        fields::with_stars_named(using::with_aliases_inside(token_rewrites::with_strings_joined(
+            tokens,
+        ))),
         &positions,
     )?;
     Ok((positions, locking::with_locks_last(tokens)))
@@ -238,12 +260,21 @@ fn parse_statements(text: &str) -> Result<Vec<ParsedStatement>> {
 }
 
 /// Parses the tokens of one statement.
-pub(crate) fn parse_one(text: &str, positions: &Arc<TextPositions>, tokens: &[TokenWithSpan]) -> Result<ParsedStatement> {
+pub(crate) fn parse_one(
+    text: &str,
+    positions: &Arc<TextPositions>,
+    tokens: &[TokenWithSpan],
+) -> Result<ParsedStatement> {
     let mut cursor = TokenCursor::new(text, positions, tokens);
     let tree = parse_tree(&mut cursor)?;
     cursor.expect_end()?;
     let (start, end) = cursor.byte_range();
-    Ok(ParsedStatement { text: text[start..end].to_string(), offset: positions.chars_before(start), tree, positions: positions.clone() })
+    Ok(ParsedStatement {
+        text: text[start..end].to_string(),
+        offset: positions.chars_before(start),
+        tree,
+        positions: positions.clone(),
+    })
 }
 
 fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
@@ -281,7 +312,10 @@ fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     } else if c.at_words(&["prepare"]) {
         return parse_prepare(c);
     } else if c.at_words(&["subscribe"]) {
-        return Ok(StatementTree::Subscribe(Box::new(feed::parse_subscribe(c, FeedDestination::Rows)?)));
+        return Ok(StatementTree::Subscribe(Box::new(feed::parse_subscribe(
+            c,
+            FeedDestination::Rows,
+        )?)));
     } else if c.at_words(&["declare"]) {
         return parse_declare(c);
     } else if c.eat_words(&["fetch"]) {
@@ -295,13 +329,22 @@ fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         return parse_reset(c);
     } else if c.at_words(&["vacuum"]) {
         // Background compaction covers plain VACUUM. Only FULL forces the compactions that it skips.
-        let all = c.at_words(&["vacuum", "full"]) || c.rest().iter().take_while(|t| t.token != Token::RParen).any(|t| word(t) == "full");
+        let all = c.at_words(&["vacuum", "full"])
+            || c.rest().iter().take_while(|t| t.token != Token::RParen).any(|t| word(t) == "full");
         c.skip_all();
-        return Ok(if all { StatementTree::Admin(AdminCommand::Compact) } else { StatementTree::Nothing { tag: "VACUUM" } });
+        return Ok(if all {
+            StatementTree::Admin(AdminCommand::Compact)
+        } else {
+            StatementTree::Nothing { tag: "VACUUM" }
+        });
     } else if c.at_words(&["copy"]) {
         return copy::parse_copy(c);
     }
-    let mut statement = if c.at_words(&["insert"]) { parse_insert(c)? } else { c.sqlparser(|p| p.parse_statement())? };
+    let mut statement = if c.at_words(&["insert"]) {
+        parse_insert(c)?
+    } else {
+        c.sqlparser(|p| p.parse_statement())?
+    };
     check_depth(&mut statement)?;
     Ok(StatementTree::Sql(Box::new(statement)))
 }
@@ -315,12 +358,16 @@ fn parse_extension(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         "plpgsql" | "eddyline" => "pg_catalog",
         _ => {
             return Err(Error::unsupported(format!("extension \"{name}\" is not supported"))
-                .with_hint("The extensions are vector, pg_stat_statements, pgcrypto and uuid-ossp."));
+                .with_hint(
+                    "The extensions are vector, pg_stat_statements, pgcrypto and uuid-ossp.",
+                ));
         }
     };
     c.eat_words(&["with"]);
     if c.eat_words(&["schema"]) && c.identifier()? != schema {
-        return Err(Error::unsupported(format!("extension \"{name}\" in a schema other than {schema} is not supported")));
+        return Err(Error::unsupported(format!(
+            "extension \"{name}\" in a schema other than {schema} is not supported"
+        )));
     }
     c.eat_words(&["cascade"]);
     Ok(StatementTree::Nothing { tag: "CREATE EXTENSION" })
@@ -328,7 +375,8 @@ fn parse_extension(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
 
 /// INSERT. sqlparser lacks OVERRIDING SYSTEM VALUE, so the clause is stored in Hive's `overwrite` flag.
 fn parse_insert(c: &mut TokenCursor<'_>) -> Result<Statement> {
-    let overriding = c.rest().windows(3).position(|w| word(&w[0]) == "overriding" && word(&w[2]) == "value");
+    let overriding =
+        c.rest().windows(3).position(|w| word(&w[0]) == "overriding" && word(&w[2]) == "value");
     let Some(at) = overriding else { return c.sqlparser(|p| p.parse_statement()) };
     if word(&c.rest()[at + 1]) != "system" {
         return Err(c.refuse("OVERRIDING USER VALUE"));
@@ -364,7 +412,9 @@ fn parse_explain(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
             } else if c.eat_words(&["format"]) {
                 json = c.eat_words(&["json"]);
                 if !json && !c.eat_words(&["text"]) {
-                    return Err(c.refuse("EXPLAIN in this format").with_hint("Formats are TEXT and JSON."));
+                    return Err(c
+                        .refuse("EXPLAIN in this format")
+                        .with_hint("Formats are TEXT and JSON."));
                 }
             } else if c.next().is_none() {
                 return Err(c.syntax_error());
@@ -375,7 +425,9 @@ fn parse_explain(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         return Err(c.refuse("EXPLAIN ANALYZE in format JSON"));
     }
     if analyze && (c.eat_words(&["materialized", "view"]) || c.eat_words(&["sink"])) {
-        return Ok(StatementTree::ExplainJob { name: c.sqlparser(|p| p.parse_object_name(false))? });
+        return Ok(StatementTree::ExplainJob {
+            name: c.sqlparser(|p| p.parse_object_name(false))?,
+        });
     }
     let inner = parse_inner(c)?;
     Ok(StatementTree::Explain { inner: Box::new(inner), analyze, json })
@@ -421,7 +473,10 @@ fn parse_declare(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
             options.scroll = true;
         } else if c.eat_words(&["binary"]) {
             options.binary = true;
-        } else if !(c.eat_words(&["no", "scroll"]) || c.eat_words(&["insensitive"]) || c.eat_words(&["asensitive"])) {
+        } else if !(c.eat_words(&["no", "scroll"])
+            || c.eat_words(&["insensitive"])
+            || c.eat_words(&["asensitive"]))
+        {
             return Err(c.syntax_error());
         }
     }
@@ -432,7 +487,10 @@ fn parse_declare(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     }
     c.expect_words(&["for"])?;
     if c.at_words(&["subscribe"]) {
-        return Ok(StatementTree::Subscribe(Box::new(feed::parse_subscribe(c, FeedDestination::Cursor(name))?)));
+        return Ok(StatementTree::Subscribe(Box::new(feed::parse_subscribe(
+            c,
+            FeedDestination::Cursor(name),
+        )?)));
     }
     let mut query = c.sqlparser(|p| p.parse_query())?;
     check_depth(query.as_mut())?;
@@ -495,7 +553,8 @@ fn parse_reset(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     if c.eat_words(&["all"]) {
         return Ok(StatementTree::Reset { name: None });
     }
-    let mut name = if c.eat_words(&["time", "zone"]) { "timezone".to_owned() } else { c.identifier()? };
+    let mut name =
+        if c.eat_words(&["time", "zone"]) { "timezone".to_owned() } else { c.identifier()? };
     while c.eat(&Token::Period) {
         name.push('.');
         name.push_str(&c.identifier()?);

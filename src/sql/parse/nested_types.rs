@@ -18,7 +18,8 @@ pub(super) fn expects_type(behind: &[&str], opener: &str) -> bool {
 
 /// The name for a type whose keyword is followed by `rest`, and how many of those tokens it replaces.
 pub(super) fn collapsed(keyword: &str, rest: &[TokenWithSpan]) -> Option<(usize, String)> {
-    let (mut depth, mut name, mut starts_field) = (1, format!("{SEPARATOR}{keyword}{SEPARATOR}"), keyword == "struct");
+    let (mut depth, mut name, mut starts_field) =
+        (1, format!("{SEPARATOR}{keyword}{SEPARATOR}"), keyword == "struct");
     for (at, TokenWithSpan { token, .. }) in rest.iter().enumerate().skip(1) {
         let text = match token {
             Token::Word(word) if std::mem::take(&mut starts_field) => {
@@ -32,13 +33,16 @@ pub(super) fn collapsed(keyword: &str, rest: &[TokenWithSpan]) -> Option<(usize,
                 name.push(SEPARATOR);
                 continue;
             }
-            Token::Word(word) if word.quote_style.is_some() => format!("\"{}\"", word.value.replace('"', "\"\"")),
+            Token::Word(word) if word.quote_style.is_some() => {
+                format!("\"{}\"", word.value.replace('"', "\"\""))
+            }
             other => other.to_string(),
         };
         depth += usize::from(matches!(token, Token::Lt | Token::LParen));
         if text == ")" || text.bytes().all(|byte| byte == b'>') {
             depth = depth.checked_sub(text.len())?;
-        } else if !matches!(token, Token::Word(_) | Token::Number(..)) && !"<(,.[]".contains(&text) {
+        } else if !matches!(token, Token::Word(_) | Token::Number(..)) && !"<(,.[]".contains(&text)
+        {
             return None;
         }
         if depth == 0 {

@@ -143,8 +143,17 @@ fn tree(object: ObjectTree) -> Option<StatementTree> {
 }
 
 fn parse_rename(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
-    let kinds =
-        [&["materialized", "view"][..], &["table"], &["view"], &["source"], &["sink"], &["index"], &["sequence"], &["type"], &["domain"]];
+    let kinds = [
+        &["materialized", "view"][..],
+        &["table"],
+        &["view"],
+        &["source"],
+        &["sink"],
+        &["index"],
+        &["sequence"],
+        &["type"],
+        &["domain"],
+    ];
     let mut ahead = c.clone();
     if !ahead.eat_words(&["alter"]) || !kinds.into_iter().any(|words| ahead.eat_words(words)) {
         return Ok(None);
@@ -164,7 +173,17 @@ fn parse_rename(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
 }
 
 fn parse_relocation(c: &mut TokenCursor<'_>) -> Option<ObjectTree> {
-    const KINDS: [&str; 9] = ["materialized view", "table", "view", "source", "sink", "sequence", "subscription", "type", "domain"];
+    const KINDS: [&str; 9] = [
+        "materialized view",
+        "table",
+        "view",
+        "source",
+        "sink",
+        "sequence",
+        "subscription",
+        "type",
+        "domain",
+    ];
     let mut ahead = c.clone();
     ahead.eat_words(&["alter"]).then_some(())?;
     let found = if ahead.eat_words(&["schema"]) {
@@ -174,8 +193,9 @@ fn parse_relocation(c: &mut TokenCursor<'_>) -> Option<ObjectTree> {
         KINDS.iter().find(|kind| ahead.eat_words(&Vec::from_iter(kind.split(' '))))?;
         let if_exists = ahead.eat_words(&["if", "exists"]);
         ahead.eat_words(&["only"]);
-        let name =
-            ahead.object_name().ok().filter(|_| super::unsupported::is_at_set_action(&ahead) && ahead.eat_words(&["set", "schema"]))?;
+        let name = ahead.object_name().ok().filter(|_| {
+            super::unsupported::is_at_set_action(&ahead) && ahead.eat_words(&["set", "schema"])
+        })?;
         ObjectTree::SetSchema { name, schema: ahead.identifier().ok()?, if_exists }
     };
     *c = ahead;
@@ -185,22 +205,33 @@ fn parse_relocation(c: &mut TokenCursor<'_>) -> Option<ObjectTree> {
 fn parse_backfill_rate_limit(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     let mut ahead = c.clone();
     if !ahead.eat_words(&["alter"])
-        || ![&["materialized", "view"][..], &["sink"], &["index"]].into_iter().any(|words| ahead.eat_words(words))
+        || ![&["materialized", "view"][..], &["sink"], &["index"]]
+            .into_iter()
+            .any(|words| ahead.eat_words(words))
     {
         return Ok(None);
     }
-    let Some(name) = ahead.object_name().ok().filter(|_| ahead.eat_words(&["set", "backfill_rate_limit"])) else { return Ok(None) };
+    let Some(name) =
+        ahead.object_name().ok().filter(|_| ahead.eat_words(&["set", "backfill_rate_limit"]))
+    else {
+        return Ok(None);
+    };
     *c = ahead;
     if !c.eat_words(&["to"]) {
         c.expect(&Token::Eq)?;
     }
-    let rows_per_second = if c.eat_words(&["default"]) { None } else { Some(c.eat_number().ok_or_else(|| c.syntax_error())?) };
+    let rows_per_second = if c.eat_words(&["default"]) {
+        None
+    } else {
+        Some(c.eat_number().ok_or_else(|| c.syntax_error())?)
+    };
     Ok(Some(ObjectTree::BackfillRateLimit { name, rows_per_second }))
 }
 
 fn parse_parallelism(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     let is_word = |t: &TokenWithSpan, word: &str| matches!(&t.token, Token::Word(w) if w.value.eq_ignore_ascii_case(word));
-    if !c.rest().windows(2).any(|pair| is_word(&pair[0], "set") && is_word(&pair[1], "parallelism")) {
+    if !c.rest().windows(2).any(|pair| is_word(&pair[0], "set") && is_word(&pair[1], "parallelism"))
+    {
         return Ok(None);
     }
     let kinds = [
@@ -210,7 +241,9 @@ fn parse_parallelism(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
         (&["alter", "index"][..], RelationKind::Index),
         (&["alter", "source"][..], RelationKind::Source),
     ];
-    let Some((_, kind)) = kinds.into_iter().find(|(words, _)| c.eat_words(words)) else { return Ok(None) };
+    let Some((_, kind)) = kinds.into_iter().find(|(words, _)| c.eat_words(words)) else {
+        return Ok(None);
+    };
     let if_exists = c.eat_words(&["if", "exists"]);
     let name = c.object_name()?;
     c.expect_words(&["set", "parallelism"])?;
@@ -220,7 +253,10 @@ fn parse_parallelism(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     let is_default = c.eat_words(&["adaptive"]) || c.eat_words(&["default"]);
     let shards = if is_default { 0 } else { c.eat_number().ok_or_else(|| c.syntax_error())? };
     if !is_default && !(1..=VNODE_COUNT as u64).contains(&shards) {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("parallelism must be between 1 and {VNODE_COUNT}")));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("parallelism must be between 1 and {VNODE_COUNT}"),
+        ));
     }
     Ok(Some(ObjectTree::Parallelism { kind, name, shards, if_exists }))
 }
@@ -257,18 +293,32 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
             }
         }
         c.expect_words(&["as"])?;
-        return Ok(tree(ObjectTree::SetSecret { name, value: c.string()?, replace: false, if_not_exists }));
+        return Ok(tree(ObjectTree::SetSecret {
+            name,
+            value: c.string()?,
+            replace: false,
+            if_not_exists,
+        }));
     }
     if c.eat_words(&["alter", "secret"]) {
         let name = c.identifier()?;
         c.expect_words(&["as"])?;
-        return Ok(tree(ObjectTree::SetSecret { name, value: c.string()?, replace: true, if_not_exists: false }));
+        return Ok(tree(ObjectTree::SetSecret {
+            name,
+            value: c.string()?,
+            replace: true,
+            if_not_exists: false,
+        }));
     }
     if c.eat_words(&["create", "connection"]) {
         let if_not_exists = c.if_not_exists();
         let name = c.identifier()?;
         c.expect_words(&["with"])?;
-        return Ok(tree(ObjectTree::CreateConnection { name, options: options(c)?, if_not_exists }));
+        return Ok(tree(ObjectTree::CreateConnection {
+            name,
+            options: options(c)?,
+            if_not_exists,
+        }));
     }
     if let Some(role) = roles::parse_role(c)? {
         return Ok(tree(ObjectTree::Role(role)));
@@ -318,7 +368,10 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
             (&["column"], None),
         ];
         let Some((_, kind)) = kinds.into_iter().find(|(words, _)| c.eat_words(words)) else {
-            return Err(c.refuse(&format!("COMMENT ON {}", c.peek_word().unwrap_or_default().to_uppercase())));
+            return Err(c.refuse(&format!(
+                "COMMENT ON {}",
+                c.peek_word().unwrap_or_default().to_uppercase()
+            )));
         };
         let name = c.object_name()?;
         c.expect_words(&["is"])?;
@@ -332,13 +385,21 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
         let name = c.object_name()?;
         c.eat_words(&["as"]);
         let mut constraints = Vec::new();
-        let column = super::create::parse_column_type(c, super::LocatedName { name: "value".into(), position: 0 }, &mut constraints)?;
+        let column = super::create::parse_column_type(
+            c,
+            super::LocatedName { name: "value".into(), position: 0 },
+            &mut constraints,
+        )?;
         return Ok(tree(ObjectTree::CreateDomain { name, column: Box::new(column), constraints }));
     }
     if c.eat_words(&["create", "sequence"]) {
         let if_not_exists = c.if_not_exists();
         let name = c.object_name()?;
-        return Ok(tree(ObjectTree::CreateSequence { name, options: parse_options(c)?, if_not_exists }));
+        return Ok(tree(ObjectTree::CreateSequence {
+            name,
+            options: parse_options(c)?,
+            if_not_exists,
+        }));
     }
     if c.eat_words(&["alter", "sequence"]) {
         let if_exists = c.eat_words(&["if", "exists"]);
@@ -363,11 +424,18 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
             return Ok(tree(ObjectTree::Drop { secret, name: c.identifier()?, if_exists }));
         }
     }
-    for (what, kind) in [("source", RelationKind::Source), ("table", RelationKind::Table), ("sink", RelationKind::Sink)] {
+    for (what, kind) in [
+        ("source", RelationKind::Source),
+        ("table", RelationKind::Table),
+        ("sink", RelationKind::Sink),
+    ] {
         if c.at_words(&["alter", what])
             && let Some((name, verb)) = named_and(c, &["pause", "resume"])
         {
-            let changes = BTreeMap::from([("paused".to_owned(), (verb == "pause").then(|| "true".to_owned()))]);
+            let changes = BTreeMap::from([(
+                "paused".to_owned(),
+                (verb == "pause").then(|| "true".to_owned()),
+            )]);
             return Ok(tree(ObjectTree::Configure { kind, name, changes }));
         }
         if c.at_words(&["alter", what])
@@ -376,7 +444,12 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
         {
             return Ok(tree(ObjectTree::RefreshSchema { kind, name }));
         }
-        let sets = c.rest().iter().skip(2).take(6).any(|t| matches!(&t.token, Token::Word(w) if w.value.eq_ignore_ascii_case("set")));
+        let sets = c
+            .rest()
+            .iter()
+            .skip(2)
+            .take(6)
+            .any(|t| matches!(&t.token, Token::Word(w) if w.value.eq_ignore_ascii_case("set")));
         if c.at_words(&["alter", what]) && sets {
             c.eat_words(&["alter", what]);
             let name = c.object_name()?;
@@ -384,7 +457,11 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
                 return Err(super::unsupported::alter_action(c, what));
             }
             c.expect_words(&["set"])?;
-            let changes = if c.at(&Token::LParen) { options(c)?.into_iter().map(|(n, v)| (n, Some(v))).collect() } else { one_option(c)? };
+            let changes = if c.at(&Token::LParen) {
+                options(c)?.into_iter().map(|(n, v)| (n, Some(v))).collect()
+            } else {
+                one_option(c)?
+            };
             return Ok(tree(ObjectTree::Configure { kind, name, changes }));
         }
     }
@@ -392,7 +469,10 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
 }
 
 /// Consumes `name VERB` only if the statement ends there, because the verbs may be names in other statements.
-pub(super) fn named_and<'v>(c: &mut TokenCursor<'_>, verbs: &[&'v str]) -> Option<(ObjectName, &'v str)> {
+pub(super) fn named_and<'v>(
+    c: &mut TokenCursor<'_>,
+    verbs: &[&'v str],
+) -> Option<(ObjectName, &'v str)> {
     let mut ahead = c.clone();
     ahead.next();
     ahead.next();

@@ -12,7 +12,10 @@ pub(super) fn options(c: &mut TokenCursor<'_>) -> Result<BTreeMap<String, String
 }
 
 /// `takes_flags`: a name without a value is true, as in `WITH (security_barrier)`.
-pub(super) fn option_list(c: &mut TokenCursor<'_>, takes_flags: bool) -> Result<BTreeMap<String, String>> {
+pub(super) fn option_list(
+    c: &mut TokenCursor<'_>,
+    takes_flags: bool,
+) -> Result<BTreeMap<String, String>> {
     c.expect(&Token::LParen)?;
     let mut options = BTreeMap::new();
     while !c.eat(&Token::RParen) {
@@ -49,7 +52,11 @@ pub(super) fn option_list(c: &mut TokenCursor<'_>, takes_flags: bool) -> Result<
         let value = if minus { format!("-{value}") } else { value };
         if options.insert(name.clone(), value).is_some() {
             let position = start.map_or(0, |at| c.positions().of_location(at));
-            return Err(Error::user(SqlState::SYNTAX_ERROR, format!("option \"{name}\" is given more than once")).with_position(position));
+            return Err(Error::user(
+                SqlState::SYNTAX_ERROR,
+                format!("option \"{name}\" is given more than once"),
+            )
+            .with_position(position));
         }
         if c.eat(&Token::RParen) {
             return Ok(options);

@@ -11,7 +11,12 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 #[derive(Clone, Debug)]
 pub(crate) enum PrivilegeTree {
     /// `GRANT privileges ON objects TO roles`, or REVOKE. `None` stands for ALL.
-    Privileges { is_grant: bool, privileges: Option<Vec<Privilege>>, on: GrantTargets, roles: Vec<String> },
+    Privileges {
+        is_grant: bool,
+        privileges: Option<Vec<Privilege>>,
+        on: GrantTargets,
+        roles: Vec<String>,
+    },
     /// `GRANT roles TO members`, or REVOKE.
     Members { is_grant: bool, roles: Vec<String>, members: Vec<String> },
     /// `ALTER DEFAULT PRIVILEGES [FOR ROLE owners] [IN SCHEMA schemas] GRANT privileges ON kind TO roles`, or REVOKE.
@@ -56,7 +61,15 @@ const RELATIONS: &[(&[&str], RelationKind)] = &[
 
 /// As in PostgreSQL, ALL TABLES covers every relation that has rows.
 const ALL: &[(&str, &[RelationKind])] = &[
-    ("tables", &[RelationKind::Table, RelationKind::View, RelationKind::MaterializedView, RelationKind::Source]),
+    (
+        "tables",
+        &[
+            RelationKind::Table,
+            RelationKind::View,
+            RelationKind::MaterializedView,
+            RelationKind::Source,
+        ],
+    ),
     ("sequences", &[RelationKind::Sequence]),
     ("functions", &[RelationKind::Function]),
     ("routines", &[RelationKind::Function]),
@@ -80,7 +93,9 @@ pub(super) fn parse_privileges(c: &mut TokenCursor<'_>) -> Result<Option<Privile
     let before = if is_grant { "to" } else { "from" };
     let names = parse_privilege_names(c)?;
     if c.at(&Token::LParen) {
-        return Err(c.refuse("a column-level privilege").with_hint("Grant the privilege on a view that has only those columns."));
+        return Err(c
+            .refuse("a column-level privilege")
+            .with_hint("Grant the privilege on a view that has only those columns."));
     }
     let tree = if c.eat_words(&["on"]) {
         let privileges = privileges(c, names)?;
@@ -89,7 +104,11 @@ pub(super) fn parse_privileges(c: &mut TokenCursor<'_>) -> Result<Option<Privile
         PrivilegeTree::Privileges { is_grant, privileges, on, roles: roles(c)? }
     } else {
         c.expect_words(&[before])?;
-        PrivilegeTree::Members { is_grant, roles: names.ok_or_else(|| c.syntax_error())?, members: roles(c)? }
+        PrivilegeTree::Members {
+            is_grant,
+            roles: names.ok_or_else(|| c.syntax_error())?,
+            members: roles(c)?,
+        }
     };
     parse_end(c)?;
     Ok(Some(tree))
@@ -126,7 +145,9 @@ fn parse_default_privileges(c: &mut TokenCursor<'_>) -> Result<PrivilegeTree> {
         ("routines", DefaultPrivilegeKind::Functions),
     ];
     let Some((_, kind)) = kinds.into_iter().find(|(word, _)| c.eat_words(&[word])) else {
-        return Err(c.refuse("ALTER DEFAULT PRIVILEGES for objects other than TABLES, SEQUENCES and FUNCTIONS"));
+        return Err(c.refuse(
+            "ALTER DEFAULT PRIVILEGES for objects other than TABLES, SEQUENCES and FUNCTIONS",
+        ));
     };
     c.expect_words(&[if is_grant { "to" } else { "from" }])?;
     let roles = roles(c)?;
@@ -136,7 +157,9 @@ fn parse_default_privileges(c: &mut TokenCursor<'_>) -> Result<PrivilegeTree> {
 
 fn parse_end(c: &mut TokenCursor<'_>) -> Result<()> {
     if c.at_words(&["with"]) {
-        return Err(c.refuse("WITH GRANT OPTION or ADMIN OPTION").with_hint("Only owners and superusers can grant privileges."));
+        return Err(c
+            .refuse("WITH GRANT OPTION or ADMIN OPTION")
+            .with_hint("Only owners and superusers can grant privileges."));
     }
     if c.eat_words(&["granted", "by"]) {
         c.identifier()?;
@@ -171,22 +194,35 @@ fn right(c: &TokenCursor<'_>, name: &str) -> Result<Privilege> {
     }
     let found = Privilege::ALL.into_iter().find(|right| right.name().eq_ignore_ascii_case(name));
     found.ok_or_else(|| match name {
-        "truncate" => c.refuse("the TRUNCATE privilege").with_hint("Grant DELETE, which also allows TRUNCATE."),
-        "references" | "trigger" | "maintain" => c.refuse(&format!("the {} privilege", name.to_uppercase())),
-        _ => eddyline_types::Error::user(SqlState::SYNTAX_ERROR, format!("unrecognized privilege type \"{name}\"")),
+        "truncate" => c
+            .refuse("the TRUNCATE privilege")
+            .with_hint("Grant DELETE, which also allows TRUNCATE."),
+        "references" | "trigger" | "maintain" => {
+            c.refuse(&format!("the {} privilege", name.to_uppercase()))
+        }
+        _ => eddyline_types::Error::user(
+            SqlState::SYNTAX_ERROR,
+            format!("unrecognized privilege type \"{name}\""),
+        ),
     })
 }
 
 /// What follows ON: a kind, and names.
 fn parse_named(c: &mut TokenCursor<'_>) -> Result<GrantTargets> {
     // A table's name may equal the keyword of an object kind.
-    let is_kind =
-        |c: &TokenCursor<'_>| !matches!(c.rest().get(1).map(|t| &t.token), Some(Token::Comma | Token::Period)) && c.rest().len() > 3;
+    let is_kind = |c: &TokenCursor<'_>| {
+        !matches!(c.rest().get(1).map(|t| &t.token), Some(Token::Comma | Token::Period))
+            && c.rest().len() > 3
+    };
     if !is_kind(c) {
         return Ok(GrantTargets::Relations(None, names(c)?));
     }
     if c.eat_words(&["all"]) {
-        let kinds = ALL.iter().find(|(word, _)| c.eat_words(&[word])).map(|(_, kinds)| *kinds).ok_or_else(|| c.syntax_error())?;
+        let kinds = ALL
+            .iter()
+            .find(|(word, _)| c.eat_words(&[word]))
+            .map(|(_, kinds)| *kinds)
+            .ok_or_else(|| c.syntax_error())?;
         c.expect_words(&["in", "schema"])?;
         return Ok(GrantTargets::AllIn(kinds, words(c)?));
     }
@@ -234,15 +270,18 @@ fn function(c: &mut TokenCursor<'_>) -> Result<(ObjectName, Option<Vec<ast::Data
         c.eat_words(&["in"]);
         // An argument's name parses as a custom type.
         let first = c.sqlparser_element(|p| p.parse_data_type())?;
-        types.push(if c.at(&Token::Comma) || c.at(&Token::RParen) { first } else { c.sqlparser_element(|p| p.parse_data_type())? });
+        types.push(if c.at(&Token::Comma) || c.at(&Token::RParen) {
+            first
+        } else {
+            c.sqlparser_element(|p| p.parse_data_type())?
+        });
         c.eat(&Token::Comma);
     }
     Ok((name, Some(types)))
 }
 
 fn parse_owner(c: &mut TokenCursor<'_>) -> Result<Option<PrivilegeTree>> {
-    let is_word =
-        |t: &TokenWithSpan, word: &str| matches!(&t.token, Token::Word(w) if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word));
+    let is_word = |t: &TokenWithSpan, word: &str| matches!(&t.token, Token::Word(w) if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word));
     let [.., owner, to, _] = c.rest() else { return Ok(None) };
     if !is_word(owner, "owner") || !is_word(to, "to") {
         return Ok(None);

@@ -40,7 +40,12 @@ pub(super) fn parse_role(c: &mut TokenCursor<'_>) -> Result<Option<RoleTree>> {
         }
         if c.eat_words(&["alter", noun]) {
             let name = c.identifier()?;
-            return Ok(Some(RoleTree::Set { name, clauses: parse_options(c)?, replace: true, if_not_exists: false }));
+            return Ok(Some(RoleTree::Set {
+                name,
+                clauses: parse_options(c)?,
+                replace: true,
+                if_not_exists: false,
+            }));
         }
         if c.eat_words(&["drop", noun]) {
             let if_exists = c.eat_words(&["if", "exists"]);
@@ -65,7 +70,8 @@ pub(super) fn parse_role(c: &mut TokenCursor<'_>) -> Result<Option<RoleTree>> {
 }
 
 fn parse_options(c: &mut TokenCursor<'_>) -> Result<RoleClauses> {
-    let (mut password, mut options, mut valid_until) = (None, RoleOptions { keeps_password: true, ..RoleOptions::default() }, None);
+    let (mut password, mut options, mut valid_until) =
+        (None, RoleOptions { keeps_password: true, ..RoleOptions::default() }, None);
     // An attribute that only superusers have here.
     let mut of_superusers = None;
     c.eat_words(&["with"]);
@@ -81,7 +87,10 @@ fn parse_options(c: &mut TokenCursor<'_>) -> Result<RoleClauses> {
                 password = if c.eat_words(&["null"]) { None } else { Some(c.string()?) };
                 options.keeps_password = false;
                 if password.as_deref() == Some("") {
-                    return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "a password cannot be empty"));
+                    return Err(Error::user(
+                        SqlState::INVALID_PARAMETER_VALUE,
+                        "a password cannot be empty",
+                    ));
                 }
                 continue;
             }
@@ -97,7 +106,12 @@ fn parse_options(c: &mut TokenCursor<'_>) -> Result<RoleClauses> {
                 options.max_sessions = match u32::try_from(limit) {
                     Ok(1) if is_negative => Some(None),
                     Ok(limit) if !is_negative => Some(Some(limit)),
-                    _ => return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "invalid connection limit")),
+                    _ => {
+                        return Err(Error::user(
+                            SqlState::INVALID_PARAMETER_VALUE,
+                            "invalid connection limit",
+                        ));
+                    }
                 };
                 continue;
             }
@@ -108,7 +122,9 @@ fn parse_options(c: &mut TokenCursor<'_>) -> Result<RoleClauses> {
     match of_superusers {
         Some(word) if options.superuser != Some(true) => {
             let message = format!("{} without SUPERUSER is not supported", word.to_uppercase());
-            Err(Error::unsupported(message).with_hint("CREATE ON DATABASE allows a role to create schemas, secrets and connections."))
+            Err(Error::unsupported(message).with_hint(
+                "CREATE ON DATABASE allows a role to create schemas, secrets and connections.",
+            ))
         }
         _ => Ok(RoleClauses { password, valid_until, options }),
     }

@@ -63,7 +63,8 @@ pub(super) fn parse_options(c: &mut TokenCursor<'_>) -> Result<SequenceOptions> 
         } else if c.eat_words(&["cycle"]) {
             options.cycles = Some(true);
         } else if c.eat_words(&["owned", "by"]) {
-            options.owner = Some(if c.eat_words(&["none"]) { None } else { Some(c.object_name()?) });
+            options.owner =
+                Some(if c.eat_words(&["none"]) { None } else { Some(c.object_name()?) });
         } else {
             return Ok(options);
         }

@@ -49,7 +49,11 @@ pub(crate) fn parse_show(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree
     ];
     for (words, kind) in kinds {
         if c.eat_words(&[&["show"], words].concat()) {
-            let schema = if c.eat_words(&["from"]) || c.eat_words(&["in"]) { Some(c.identifier()?) } else { None };
+            let schema = if c.eat_words(&["from"]) || c.eat_words(&["in"]) {
+                Some(c.identifier()?)
+            } else {
+                None
+            };
             let like = if c.eat_words(&["like"]) { Some(c.string()?) } else { None };
             return Ok(Some(StatementTree::Show(ShowTree::Relations { kind, schema, like })));
         }
@@ -65,7 +69,10 @@ pub(crate) fn parse_show(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree
         ];
         for (words, kind) in kinds {
             if c.eat_words(words) {
-                return Ok(Some(StatementTree::Show(ShowTree::Create { kind, name: c.object_name()? })));
+                return Ok(Some(StatementTree::Show(ShowTree::Create {
+                    kind,
+                    name: c.object_name()?,
+                })));
             }
         }
         return Err(c.syntax_error());

@@ -31,7 +31,8 @@ impl TextPositions {
                 lines.push(chars);
             }
         }
-        let marks = text.char_indices().map(|(byte, _)| byte).chain([text.len()]).step_by(STRIDE).collect();
+        let marks =
+            text.char_indices().map(|(byte, _)| byte).chain([text.len()]).step_by(STRIDE).collect();
         TextPositions { lines, marks, chars, text: text.to_string() }
     }
 
@@ -53,7 +54,10 @@ impl TextPositions {
     pub(crate) fn byte_of(&self, location: Location) -> usize {
         let before = self.of_line_column(location.line, location.column.max(1)) as usize - 1;
         let start = self.marks[before / STRIDE];
-        self.text[start..].char_indices().nth(before % STRIDE).map_or(self.text.len(), |(byte, _)| start + byte)
+        self.text[start..]
+            .char_indices()
+            .nth(before % STRIDE)
+            .map_or(self.text.len(), |(byte, _)| start + byte)
     }
 
     /// Characters before a byte offset.
@@ -69,22 +73,34 @@ pub(crate) fn near(token: Option<&TokenWithSpan>, positions: &TextPositions, tex
         Some(token) => {
             let start = positions.byte_of(token.span.start);
             let end = positions.byte_of(token.span.end).max(start);
-            let is_punctuation = matches!(token.token, Token::Comma | Token::LParen | Token::RParen | Token::Eq | Token::Period);
+            let is_punctuation = matches!(
+                token.token,
+                Token::Comma | Token::LParen | Token::RParen | Token::Eq | Token::Period
+            );
             let is_keyword = matches!(&token.token, Token::Word(word) if word.keyword != sqlparser::keywords::Keyword::NoKeyword);
             let shown = match text.get(start..end) {
-                _ if !is_punctuation && !is_keyword && may_be_credential(text, start) => REDACTED.to_owned(),
+                _ if !is_punctuation && !is_keyword && may_be_credential(text, start) => {
+                    REDACTED.to_owned()
+                }
                 Some(s) if !s.is_empty() => s.to_string(),
                 _ => token.token.to_string(),
             };
             Error::user(SqlState::SYNTAX_ERROR, format!("syntax error at or near \"{shown}\""))
                 .with_position(positions.of_location(token.span.start))
         }
-        None => Error::user(SqlState::SYNTAX_ERROR, "syntax error at end of input").with_position(positions.of_line_column(0, 0)),
+        None => Error::user(SqlState::SYNTAX_ERROR, "syntax error at end of input")
+            .with_position(positions.of_line_column(0, 0)),
     }
 }
 
 /// Converts a sqlparser error, using the location at the end of its message.
-pub(crate) fn parser_error(error: ParserError, tokens: &[TokenWithSpan], current: usize, positions: &TextPositions, text: &str) -> Error {
+pub(crate) fn parser_error(
+    error: ParserError,
+    tokens: &[TokenWithSpan],
+    current: usize,
+    positions: &TextPositions,
+    text: &str,
+) -> Error {
     let message = match error {
         ParserError::RecursionLimitExceeded => return super::too_deep(),
         ParserError::ParserError(m) | ParserError::TokenizerError(m) => m,
@@ -97,17 +113,27 @@ pub(crate) fn parser_error(error: ParserError, tokens: &[TokenWithSpan], current
         Some((line.trim().parse::<u64>().ok()?, column.trim().parse::<u64>().ok()?))
     });
     let token = match place {
-        Some((line, column)) => tokens.iter().find(|t| t.span.start.line == line && t.span.start.column == column),
+        Some((line, column)) => {
+            tokens.iter().find(|t| t.span.start.line == line && t.span.start.column == column)
+        }
         None => tokens.get(current),
     };
     near(token, positions, text)
 }
 
 /// An unterminated string or comment, a wrong character.
-pub(crate) fn tokenizer_error(error: TokenizerError, positions: &TextPositions, text: &str) -> Error {
+pub(crate) fn tokenizer_error(
+    error: TokenizerError,
+    positions: &TextPositions,
+    text: &str,
+) -> Error {
     let position = positions.of_location(error.location);
     let start = positions.byte_of(error.location);
-    let from: String = if may_be_credential(text, start) { REDACTED.to_owned() } else { text[start..].chars().take(20).collect() };
+    let from: String = if may_be_credential(text, start) {
+        REDACTED.to_owned()
+    } else {
+        text[start..].chars().take(20).collect()
+    };
     let message = error.message.to_lowercase();
     let primary = if message.contains("unterminated string") {
         format!("unterminated quoted string at or near \"{from}\"")

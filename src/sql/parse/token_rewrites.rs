@@ -38,9 +38,9 @@ pub(crate) fn assigned_part(value: &Expr) -> (&[AccessExpr], &Expr) {
 pub(crate) fn does_nothing(action: &MergeAction) -> bool {
     let column = match action {
         MergeAction::Insert(insert) => insert.columns.first(),
-        MergeAction::Update(update) => {
-            update.assignments.first().and_then(|a| if let AssignmentTarget::ColumnName(c) = &a.target { Some(c) } else { None })
-        }
+        MergeAction::Update(update) => update.assignments.first().and_then(|a| {
+            if let AssignmentTarget::ColumnName(c) = &a.target { Some(c) } else { None }
+        }),
         MergeAction::Delete { .. } => None,
     };
     column.and_then(|name| name.0.first()?.as_ident()).is_some_and(|name| name.value == NOTHING)
@@ -101,15 +101,22 @@ impl BracketState {
         match ahead {
             ["join", ..] => {
                 self.last_join = out.len() + 1;
-                let kind = behind.iter().rev().find(|word| !matches!(**word, "left" | "right" | "full" | "inner" | "outer"));
-                self.open_joins.extend((!matches!(kind, Some(&"cross" | &"natural"))).then_some(self.last_join));
+                let kind = behind
+                    .iter()
+                    .rev()
+                    .find(|word| !matches!(**word, "left" | "right" | "full" | "inner" | "outer"));
+                self.open_joins.extend(
+                    (!matches!(kind, Some(&"cross" | &"natural"))).then_some(self.last_join),
+                );
             }
             ["merge", "into", ..] => self.awaited = ExpectedClause::MergeSource,
             ["using", ..] if self.awaited == ExpectedClause::MergeSource => {
                 self.awaited = ExpectedClause::Nothing;
                 self.open_joins.push(out.len() + 1);
             }
-            ["select" | ";", ..] | ["on", "conflict", "(" | "do" | "on", ..] => self.open_joins.clear(),
+            ["select" | ";", ..] | ["on", "conflict", "(" | "do" | "on", ..] => {
+                self.open_joins.clear()
+            }
             ["on" | "using", ..] => {
                 if let Some(start) = self.open_joins.pop().filter(|start| *start < self.last_join) {
                     out.insert(start, TokenWithSpan::new(Token::LParen, out[start].span));
@@ -121,13 +128,29 @@ impl BracketState {
     }
 }
 
-const ENDS_GROUP_BY: [&str; 14] =
-    [";", ")", "having", "window", "qualify", "order", "limit", "offset", "fetch", "union", "intersect", "except", "with", "emit"];
+const ENDS_GROUP_BY: [&str; 14] = [
+    ";",
+    ")",
+    "having",
+    "window",
+    "qualify",
+    "order",
+    "limit",
+    "offset",
+    "fetch",
+    "union",
+    "intersect",
+    "except",
+    "with",
+    "emit",
+];
 
 /// A string constant continues in one on a later line.
 pub(super) fn with_strings_joined(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     tokens.dedup_by(|next, last| match (&mut last.token, &next.token) {
-        (Token::SingleQuotedString(text), Token::SingleQuotedString(more)) if next.span.start.line > last.span.end.line => {
+        (Token::SingleQuotedString(text), Token::SingleQuotedString(more))
+            if next.span.start.line > last.span.end.line =>
+        {
             text.push_str(more);
             last.span.end = next.span.end;
             true
@@ -138,15 +161,25 @@ pub(super) fn with_strings_joined(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWi
 }
 
 /// How many tokens to replace, and by what.
-fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut BracketState) -> Option<(usize, Vec<Token>)> {
+fn rule(
+    before: &str,
+    ahead: &[&str],
+    next_is_name: bool,
+    bracket: &mut BracketState,
+) -> Option<(usize, Vec<Token>)> {
     let key = Token::make_keyword;
     Some(match (before, ahead) {
-        (";" | "(" | "union" | "all" | "except" | "intersect" | ")" | "as", ["table", rest @ ..]) if next_is_name && rest[0] != "from" => {
-            (1, vec![key("SELECT"), Token::Mul, key("FROM")])
+        (
+            ";" | "(" | "union" | "all" | "except" | "intersect" | ")" | "as",
+            ["table", rest @ ..],
+        ) if next_is_name && rest[0] != "from" => (1, vec![key("SELECT"), Token::Mul, key("FROM")]),
+        ("from" | "join" | "update" | "into" | "using", ["only", ..]) if next_is_name => {
+            (1, Vec::new())
         }
-        ("from" | "join" | "update" | "into" | "using", ["only", ..]) if next_is_name => (1, Vec::new()),
         ("from" | "join" | "lateral", ["rows", "from", "(", ..]) => (2, vec![mark(ROWS_FROM)]),
-        (_, ["session", "with", "gap", ..]) => (3, vec![Token::Comma, mark(SESSION_GAP), Token::Eq]),
+        (_, ["session", "with", "gap", ..]) => {
+            (3, vec![Token::Comma, mark(SESSION_GAP), Token::Eq])
+        }
         ("group", ["by", "distinct", ..]) => (2, vec![key("BY"), mark(DISTINCT), Token::Comma]),
         ("group", ["by", "all", next, ..]) if !ENDS_GROUP_BY.contains(next) => (2, vec![key("BY")]),
         (_, ["fetch", "first" | "next", "(", ..]) => {
@@ -154,21 +187,45 @@ fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut BracketS
             (2, vec![key("LIMIT")])
         }
         (")", ["row" | "rows", ..]) if take(&mut bracket.awaited) == ExpectedClause::FetchCount => {
-            (1, vec![key("FETCH"), key("FIRST"), Token::SingleQuotedString(AS_LIMIT.into()), key("ROWS")])
+            (
+                1,
+                vec![
+                    key("FETCH"),
+                    key("FIRST"),
+                    Token::SingleQuotedString(AS_LIMIT.into()),
+                    key("ROWS"),
+                ],
+            )
         }
         // The predicate selects among partial indexes. The primary key satisfies any.
-        (")", ["where", ..]) if take(&mut bracket.awaited) == ExpectedClause::ConflictTarget => {
-            (ahead.iter().take_while(|word| **word != ";").position(|word| *word == "do")?, Vec::new())
+        (")", ["where", ..]) if take(&mut bracket.awaited) == ExpectedClause::ConflictTarget => (
+            ahead.iter().take_while(|word| **word != ";").position(|word| *word == "do")?,
+            Vec::new(),
+        ),
+        (")", ["as", "(", ..]) if take(&mut bracket.awaited) == ExpectedClause::RecordColumns => {
+            (1, vec![key("AS"), mark("record")])
         }
-        (")", ["as", "(", ..]) if take(&mut bracket.awaited) == ExpectedClause::RecordColumns => (1, vec![key("AS"), mark("record")]),
-        ("insert", ["default", "values", ..]) => (2, vec![key("VALUES"), Token::LParen, key("DEFAULT"), Token::RParen]),
-        (_, ["pg_catalog", "", "substring" | "substr" | "overlay" | "ceil" | "floor", "(", ..]) => (2, Vec::new()),
-        (_, ["array", rest @ ..]) if !matches!(rest, ["[" | "(" | "<", ..]) && !matches!(before, "" | "as" | "," | "(" | "select") => {
+        ("insert", ["default", "values", ..]) => {
+            (2, vec![key("VALUES"), Token::LParen, key("DEFAULT"), Token::RParen])
+        }
+        (_, ["pg_catalog", "", "substring" | "substr" | "overlay" | "ceil" | "floor", "(", ..]) => {
+            (2, Vec::new())
+        }
+        (_, ["array", rest @ ..])
+            if !matches!(rest, ["[" | "(" | "<", ..])
+                && !matches!(before, "" | "as" | "," | "(" | "select") =>
+        {
             (1, vec![Token::LBracket, Token::RBracket])
         }
-        (_, ["using", sign @ ("<" | ">"), ..]) => (2, vec![key(if *sign == "<" { "ASC" } else { "DESC" })]),
-        ("for", ["no", "key", "update", ..]) => (3, vec![key("UPDATE"), key("OF"), mark(NO_KEY), key("FOR"), key("SHARE")]),
-        ("for", ["key", "share", ..]) => (2, vec![key("SHARE"), key("OF"), mark(KEY_ONLY), key("FOR"), key("SHARE")]),
+        (_, ["using", sign @ ("<" | ">"), ..]) => {
+            (2, vec![key(if *sign == "<" { "ASC" } else { "DESC" })])
+        }
+        ("for", ["no", "key", "update", ..]) => {
+            (3, vec![key("UPDATE"), key("OF"), mark(NO_KEY), key("FOR"), key("SHARE")])
+        }
+        ("for", ["key", "share", ..]) => {
+            (2, vec![key("SHARE"), key("OF"), mark(KEY_ONLY), key("FOR"), key("SHARE")])
+        }
         ("", ["::", "interval", "preceding" | "following", ..]) => (2, Vec::new()),
         (_, [":=", ..]) => (1, vec![Token::RArrow]),
         (_, ["trim", "(", "from", ..]) => (3, vec![key("btrim"), Token::LParen]),
@@ -180,10 +237,22 @@ fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut BracketS
             (1, vec![key("FROM")])
         }
         (_, ["escape", ..]) if bracket.in_similar => (1, vec![key("FOR")]),
-        ("then", ["do", "nothing", ..]) if bracket.unmatched => {
-            (2, vec![key("INSERT"), Token::LParen, mark(NOTHING), Token::RParen, key("VALUES"), Token::LParen, key("NULL"), Token::RParen])
+        ("then", ["do", "nothing", ..]) if bracket.unmatched => (
+            2,
+            vec![
+                key("INSERT"),
+                Token::LParen,
+                mark(NOTHING),
+                Token::RParen,
+                key("VALUES"),
+                Token::LParen,
+                key("NULL"),
+                Token::RParen,
+            ],
+        ),
+        ("then", ["do", "nothing", ..]) => {
+            (2, vec![key("UPDATE"), key("SET"), mark(NOTHING), Token::Eq, key("NULL")])
         }
-        ("then", ["do", "nothing", ..]) => (2, vec![key("UPDATE"), key("SET"), mark(NOTHING), Token::Eq, key("NULL")]),
         _ => return None,
     })
 }
@@ -192,17 +261,27 @@ fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut BracketS
 fn exclude(window: &mut Vec<TokenWithSpan>, start: usize, what: &str) {
     let Some(first) = window.get(start).cloned() else { return };
     match (&first.token, word(&first).as_str()) {
-        (Token::Word(base), keyword) if !matches!(keyword, "partition" | "order" | "rows" | "range" | "groups") => {
-            window[start].token = mark(&format!("{}{EXCLUDE}{what}", super::fold(&base.value, base.quote_style.is_some())));
+        (Token::Word(base), keyword)
+            if !matches!(keyword, "partition" | "order" | "rows" | "range" | "groups") =>
+        {
+            window[start].token = mark(&format!(
+                "{}{EXCLUDE}{what}",
+                super::fold(&base.value, base.quote_style.is_some())
+            ));
         }
-        _ => window.insert(start, TokenWithSpan::new(mark(&format!("{EXCLUDE}{what}")), first.span)),
+        _ => {
+            window.insert(start, TokenWithSpan::new(mark(&format!("{EXCLUDE}{what}")), first.span))
+        }
     }
 }
 
 /// Whether a token can end an operand, so that the next word is not a name that belongs to it.
 fn ends_operand(last: Option<&TokenWithSpan>) -> bool {
     last.is_some_and(|last| match last.token {
-        Token::Word(_) => !matches!(word(last).as_str(), "from" | "join" | "as" | "on" | "and" | "or" | "not" | "only" | "lateral"),
+        Token::Word(_) => !matches!(
+            word(last).as_str(),
+            "from" | "join" | "as" | "on" | "and" | "or" | "not" | "only" | "lateral"
+        ),
         Token::RParen | Token::RBracket | Token::Number(..) | Token::SingleQuotedString(_) => true,
         _ => false,
     })
@@ -210,8 +289,17 @@ fn ends_operand(last: Option<&TokenWithSpan>) -> bool {
 
 /// Whether a query follows these words, where the last word alone does not tell.
 fn expects_query(behind: &[&str]) -> bool {
-    matches!(behind, [.., "insert", "into", _] | [.., "insert", "into", _, "", _] | [.., "cursor" | "hold", "for"])
-        || matches!(behind, [.., "explain"] | [.., "explain", "analyze" | "verbose"] | [.., "explain", "analyze", "verbose"])
+    matches!(
+        behind,
+        [.., "insert", "into", _]
+            | [.., "insert", "into", _, "", _]
+            | [.., "cursor" | "hold", "for"]
+    ) || matches!(
+        behind,
+        [.., "explain"]
+            | [.., "explain", "analyze" | "verbose"]
+            | [.., "explain", "analyze", "verbose"]
+    )
 }
 
 /// `U&"name"`.
@@ -220,22 +308,36 @@ fn is_unicode_name(first: &TokenWithSpan, rest: &[TokenWithSpan]) -> bool {
         if name.quote_style.is_some() && span.start.column == first.span.start.column + 2)
 }
 
-pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &TextPositions) -> Result<Vec<TokenWithSpan>> {
+pub(super) fn rewritten(
+    tokens: Vec<TokenWithSpan>,
+    positions: &TextPositions,
+) -> Result<Vec<TokenWithSpan>> {
     let spellings: Vec<String> = tokens.iter().map(spelling).collect();
     let words: Vec<&str> = spellings.iter().map(String::as_str).collect();
     let mut out = Vec::with_capacity(tokens.len());
-    let (mut bracket, mut outer, mut rest) = (BracketState::default(), Vec::new(), tokens.into_iter());
+    let (mut bracket, mut outer, mut rest) =
+        (BracketState::default(), Vec::new(), tokens.into_iter());
     while let Some(token) = rest.next() {
         let at = words.len() - rest.len() - 1;
-        let (before, ahead, span) = (at.checked_sub(1).map_or(";", |at| words[at]), &words[at..], token.span);
-        let mut replacement =
-            rule(before, ahead, matches!(rest.as_slice(), [TokenWithSpan { token: Token::Word(_), .. }, ..]), &mut bracket);
+        let (before, ahead, span) =
+            (at.checked_sub(1).map_or(";", |at| words[at]), &words[at..], token.span);
+        let mut replacement = rule(
+            before,
+            ahead,
+            matches!(rest.as_slice(), [TokenWithSpan { token: Token::Word(_), .. }, ..]),
+            &mut bracket,
+        );
         bracket.nest_joins(&words[..at], ahead, &mut out);
-        let refused = |what: &str| Error::unsupported(format!("{what} is not supported")).with_position(positions.of_location(span.start));
+        let refused = |what: &str| {
+            Error::unsupported(format!("{what} is not supported"))
+                .with_position(positions.of_location(span.start))
+        };
         match (before, ahead) {
             (_, ["struct", "<", ..] | ["map", "(", ..]) => {
-                let opener = bracket.start.checked_sub(2).map(|at| word(&out[at])).unwrap_or_default();
-                let found = nested_types::expects_type(&words[..at], &opener).then(|| nested_types::collapsed(ahead[0], rest.as_slice()));
+                let opener =
+                    bracket.start.checked_sub(2).map(|at| word(&out[at])).unwrap_or_default();
+                let found = nested_types::expects_type(&words[..at], &opener)
+                    .then(|| nested_types::collapsed(ahead[0], rest.as_slice()));
                 replacement = found.flatten().map(|(count, name)| (count + 1, vec![mark(&name)]));
             }
             (_, ["operator", "(", "pg_catalog", "", _, ")", "any" | "some" | "all", ..]) => {
@@ -244,26 +346,36 @@ pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &TextPositions) -
             (_, ["table", ..]) if expects_query(&words[..at]) => {
                 replacement = rule(";", ahead, ahead.len() > 1, &mut bracket);
             }
-            ("preceding" | "following" | "row", ["exclude", what @ ("group" | "ties"), ")", ..])
-            | ("preceding" | "following" | "row", ["exclude", "current" | "no", what @ ("row" | "others"), ")", ..]) => {
+            (
+                "preceding" | "following" | "row",
+                ["exclude", what @ ("group" | "ties"), ")", ..],
+            )
+            | (
+                "preceding" | "following" | "row",
+                ["exclude", "current" | "no", what @ ("row" | "others"), ")", ..],
+            ) => {
                 exclude(&mut out, bracket.start, what);
                 replacement = Some((if ahead[2] == ")" { 2 } else { 3 }, Vec::new()));
             }
             (")", ["search", "depth" | "breadth", "first", ..] | ["cycle", _, "set" | ",", ..]) => {
                 let found = traversal::collapsed(&token, rest.as_slice());
-                replacement = found.map(|(count, name)| (count, vec![Token::make_keyword("FROM"), mark(&name)]));
+                replacement = found
+                    .map(|(count, name)| (count, vec![Token::make_keyword("FROM"), mark(&name)]));
             }
             // sqlparser knows ASOF only with MATCH_CONDITION. Its flag for GLOBAL stands in.
-            (_, ["asof" | "global", "join", ..] | ["asof" | "global", "left" | "inner" | "right" | "full", "join" | "outer", ..])
-                if ends_operand(out.last()) =>
-            {
+            (
+                _,
+                ["asof" | "global", "join", ..]
+                | ["asof" | "global", "left" | "inner" | "right" | "full", "join" | "outer", ..],
+            ) if ends_operand(out.last()) => {
                 if ahead[0] == "global" {
                     return Err(refused("GLOBAL JOIN"));
                 }
                 replacement = Some((1, vec![Token::make_keyword("GLOBAL")]));
             }
             (_, ["match_condition", "(", ..]) => {
-                return Err(refused("MATCH_CONDITION").with_hint("Write ASOF JOIN ... ON l.key = r.key AND l.ts >= r.ts."));
+                return Err(refused("MATCH_CONDITION")
+                    .with_hint("Write ASOF JOIN ... ON l.key = r.key AND l.ts >= r.ts."));
             }
             ("", ["uescape", "", ..]) => return Err(refused("UESCAPE")),
             (_, ["u", "", "", ..]) if is_unicode_name(&token, rest.as_slice()) => {
@@ -271,38 +383,60 @@ pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &TextPositions) -
             }
             ("insert", ["into", ..]) => bracket.awaited = ExpectedClause::InsertColumns,
             ("on", ["conflict", "(", ..]) => bracket.awaited = ExpectedClause::ConflictTarget,
-            (_, ["json_to_record" | "jsonb_to_record" | "json_to_recordset" | "jsonb_to_recordset", "(", ..]) => {
+            (
+                _,
+                [
+                    "json_to_record" | "jsonb_to_record" | "json_to_recordset"
+                    | "jsonb_to_recordset",
+                    "(",
+                    ..,
+                ],
+            ) => {
                 bracket.awaited = ExpectedClause::RecordColumns;
             }
-            (_, ["values" | "select" | "with" | "do" | ";", ..]) if bracket.awaited != ExpectedClause::MergeSource => {
+            (_, ["values" | "select" | "with" | "do" | ";", ..])
+                if bracket.awaited != ExpectedClause::MergeSource =>
+            {
                 bracket.awaited = ExpectedClause::Nothing;
                 bracket.in_set_list &= ahead[0] != ";";
             }
             ("(" | ",", [_, "[", ..])
-                if outer.last().is_some_and(|outer: &BracketState| outer.awaited == ExpectedClause::InsertColumns)
-                    && !out.get(bracket.start).is_some_and(|first| matches!(word(first).as_str(), "select" | "with" | "values")) =>
+                if outer.last().is_some_and(|outer: &BracketState| {
+                    outer.awaited == ExpectedClause::InsertColumns
+                }) && !out.get(bracket.start).is_some_and(|first| {
+                    matches!(word(first).as_str(), "select" | "with" | "values")
+                }) =>
             {
                 return Err(refused("a subscript in the column list of INSERT"));
             }
-            ("set" | ",", [_, "[", ..]) if bracket.in_set_list => replacement = Some((1, vec![token.token.clone(), Token::Eq, mark(PART)])),
+            ("set" | ",", [_, "[", ..]) if bracket.in_set_list => {
+                replacement = Some((1, vec![token.token.clone(), Token::Eq, mark(PART)]))
+            }
             (_, ["set", ..]) => bracket.in_set_list = true,
-            (_, ["from" | "where" | "returning" | ";", ..]) if before != "distinct" => bracket.in_set_list = false,
+            (_, ["from" | "where" | "returning" | ";", ..]) if before != "distinct" => {
+                bracket.in_set_list = false
+            }
             ("when" | "not", ["matched", ..]) => bracket.unmatched = before == "not",
             _ => {}
         }
         let first = out.len();
         match replacement {
             Some((count, new)) => {
-                let span = rest.by_ref().take(count - 1).last().map_or(span, |last| span.union(&last.span));
+                let span = rest
+                    .by_ref()
+                    .take(count - 1)
+                    .last()
+                    .map_or(span, |last| span.union(&last.span));
                 out.extend(new.into_iter().map(|token| TokenWithSpan::new(token, span)));
             }
             None => out.push(token),
         }
         for at in first..out.len() {
             match out[at].token {
-                Token::LParen | Token::LBracket => {
-                    outer.push(std::mem::replace(&mut bracket, BracketState { start: at + 1, ..BracketState::default() }))
-                }
+                Token::LParen | Token::LBracket => outer.push(std::mem::replace(
+                    &mut bracket,
+                    BracketState { start: at + 1, ..BracketState::default() },
+                )),
                 Token::RParen | Token::RBracket => bracket = outer.pop().unwrap_or_default(),
                 _ => {}
             }

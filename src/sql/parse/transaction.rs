@@ -24,7 +24,9 @@ pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<TransactionTree>> 
         TransactionStatement::Begin(modes(c)?)
     } else if c.eat_words(&["abort"]) {
         let _ = c.eat_words(&["work"]) || c.eat_words(&["transaction"]);
-        TransactionStatement::Rollback { chains: !c.eat_words(&["and", "no", "chain"]) && c.eat_words(&["and", "chain"]) }
+        TransactionStatement::Rollback {
+            chains: !c.eat_words(&["and", "no", "chain"]) && c.eat_words(&["and", "chain"]),
+        }
     } else if c.eat_words(&["set", "session", "characteristics", "as", "transaction"]) {
         TransactionStatement::SetDefaults(modes(c)?)
     } else if eat_set_transaction(c) {
@@ -34,9 +36,16 @@ pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<TransactionTree>> 
     } else if c.eat_words(&["listen"]) {
         TransactionStatement::Listen(c.identifier()?)
     } else if c.eat_words(&["unlisten"]) {
-        TransactionStatement::Unlisten(if c.eat(&Token::Mul) { None } else { Some(c.identifier()?) })
+        TransactionStatement::Unlisten(if c.eat(&Token::Mul) {
+            None
+        } else {
+            Some(c.identifier()?)
+        })
     } else if c.eat_words(&["notify"]) {
-        TransactionStatement::Notify { channel: c.identifier()?, payload: if c.eat(&Token::Comma) { c.string()? } else { String::new() } }
+        TransactionStatement::Notify {
+            channel: c.identifier()?,
+            payload: if c.eat(&Token::Comma) { c.string()? } else { String::new() },
+        }
     } else if c.eat_words(&["lock"]) {
         return lock(c).map(Some);
     } else {
@@ -46,9 +55,16 @@ pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<TransactionTree>> 
 }
 
 fn eat_set_transaction(c: &mut TokenCursor<'_>) -> bool {
-    let forms: [&[&str]; 3] = [&["set", "transaction"], &["set", "local", "transaction"], &["set", "session", "transaction"]];
-    let has_modes =
-        |form: &&[&str]| ["read", "isolation", "not", "deferrable"].iter().any(|mode| c.at_words(&[form, &[*mode][..]].concat()));
+    let forms: [&[&str]; 3] = [
+        &["set", "transaction"],
+        &["set", "local", "transaction"],
+        &["set", "session", "transaction"],
+    ];
+    let has_modes = |form: &&[&str]| {
+        ["read", "isolation", "not", "deferrable"]
+            .iter()
+            .any(|mode| c.at_words(&[form, &[*mode][..]].concat()))
+    };
     forms.into_iter().find(has_modes).is_some_and(|form| c.eat_words(form))
 }
 
@@ -60,7 +76,9 @@ fn modes(c: &mut TokenCursor<'_>) -> Result<TransactionModes> {
         } else if c.eat_words(&["read", "write"]) {
             modes.read_only = Some(false);
         } else if c.eat_words(&["isolation", "level"]) {
-            let level = IsolationLevel::ALL.into_iter().find(|level| c.eat_words(&level.name().split(' ').collect::<Vec<_>>()));
+            let level = IsolationLevel::ALL
+                .into_iter()
+                .find(|level| c.eat_words(&level.name().split(' ').collect::<Vec<_>>()));
             modes.isolation = Some(level.ok_or_else(|| c.syntax_error())?);
         // A transaction that only reads never fails to serialize here, so it has nothing to wait for.
         } else if !c.eat_words(&["deferrable"]) && !c.eat_words(&["not", "deferrable"]) {
@@ -73,7 +91,8 @@ fn modes(c: &mut TokenCursor<'_>) -> Result<TransactionModes> {
 
 fn set_constraints(c: &mut TokenCursor<'_>) -> Result<TransactionStatement> {
     let mut names = Vec::new();
-    while !(names.is_empty() && c.eat_words(&["all"])) && (names.is_empty() || c.eat(&Token::Comma)) {
+    while !(names.is_empty() && c.eat_words(&["all"])) && (names.is_empty() || c.eat(&Token::Comma))
+    {
         let first = c.identifier()?;
         names.push(if c.eat(&Token::Period) { c.identifier()? } else { first });
     }
@@ -103,7 +122,11 @@ fn lock(c: &mut TokenCursor<'_>) -> Result<TransactionTree> {
     ];
     let mut mode = TableLock::Exclusive;
     if c.eat_words(&["in"]) {
-        mode = modes.into_iter().find(|(words, _)| c.eat_words(words)).ok_or_else(|| c.syntax_error())?.1;
+        mode = modes
+            .into_iter()
+            .find(|(words, _)| c.eat_words(words))
+            .ok_or_else(|| c.syntax_error())?
+            .1;
         c.expect_words(&["mode"])?;
     }
     Ok(TransactionTree::Lock { tables, mode, nowait: c.eat_words(&["nowait"]) })

@@ -56,33 +56,43 @@ impl TraversalClauses {
         }
         if eat(parser, "cycle") {
             let (columns, mark) = columns(parser)?;
-            let mut values = [true, false].map(|truth| Expr::value(sqlparser::ast::Value::Boolean(truth)));
+            let mut values =
+                [true, false].map(|truth| Expr::value(sqlparser::ast::Value::Boolean(truth)));
             if eat(parser, "to") {
                 values[0] = parser.parse_prefix()?;
                 parser.expect_keyword_is(Keyword::DEFAULT)?;
                 values[1] = parser.parse_prefix()?;
             }
             parser.expect_keyword_is(Keyword::USING)?;
-            clauses.cycle = Some(CycleClause { columns, mark, values, path: parser.parse_identifier()? });
+            clauses.cycle =
+                Some(CycleClause { columns, mark, values, path: parser.parse_identifier()? });
         }
         Ok(clauses)
     }
 
     /// The clauses that [`collapsed`] made a name of.
     pub fn of(name: &Ident) -> Option<Self> {
-        TraversalClauses::parse(&mut Parser::new(&PostgresDialect::default()).try_with_sql(name.value.strip_prefix(PREFIX)?).ok()?).ok()
+        TraversalClauses::parse(
+            &mut Parser::new(&PostgresDialect::default())
+                .try_with_sql(name.value.strip_prefix(PREFIX)?)
+                .ok()?,
+        )
+        .ok()
     }
 }
 
 /// The number of tokens of the clauses that start here, and the name that stands for them.
 pub(super) fn collapsed(first: &TokenWithSpan, rest: &[TokenWithSpan]) -> Option<(usize, String)> {
-    let tokens: Vec<TokenWithSpan> = [first].into_iter().chain(rest).take(MAX_TOKENS).cloned().collect();
+    let tokens: Vec<TokenWithSpan> =
+        [first].into_iter().chain(rest).take(MAX_TOKENS).cloned().collect();
     let dialect = PostgresDialect::default();
     let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens.clone());
     TraversalClauses::parse(&mut parser).ok()?;
     let spelt = |token: &TokenWithSpan| match &token.token {
         Token::SingleQuotedString(text) => format!("'{}'", text.replace('\'', "''")),
-        Token::Word(word) if word.quote_style.is_some() => format!("\"{}\"", word.value.replace('"', "\"\"")),
+        Token::Word(word) if word.quote_style.is_some() => {
+            format!("\"{}\"", word.value.replace('"', "\"\""))
+        }
         other => other.to_string(),
     };
     let words: Vec<String> = tokens.iter().take(parser.index()).map(spelt).collect();

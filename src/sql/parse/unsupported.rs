@@ -10,8 +10,7 @@ use sqlparser::tokenizer::Token;
 const STATEMENTS: &str = "alter system set, alter system reset, checkpoint, do, cluster, reindex, drop owned, reassign owned, \
     create recursive view, create temp recursive view, create temporary recursive view, create or replace recursive view, \
     create or replace temp recursive view, create or replace temporary recursive view";
-const OBJECT_KINDS: &str =
-    "table, materialized view, view, index, source, sink, subscription, function, routine, schema, database, connection, domain";
+const OBJECT_KINDS: &str = "table, materialized view, view, index, source, sink, subscription, function, routine, schema, database, connection, domain";
 const SET_ACTIONS: &str = "set schema, set tablespace, set logged, set unlogged, set access method, set without cluster, set without oids";
 const ACTIONS: &str = "replica identity, enable row level security, disable row level security, force row level security, \
     no force row level security, enable trigger, enable always trigger, enable replica trigger, disable trigger, enable rule, \
@@ -25,7 +24,9 @@ const ACTIONS: &str = "replica identity, enable row level security, disable row 
 fn eat_phrase(c: &mut TokenCursor<'_>, list: &str) -> Option<String> {
     let first = c.peek_word()?;
     let mut candidates = list.split(", ").filter(|phrase| phrase.starts_with(first.as_str()));
-    candidates.find(|phrase| c.eat_words(&phrase.split(' ').collect::<Vec<_>>())).map(str::to_uppercase)
+    candidates
+        .find(|phrase| c.eat_words(&phrase.split(' ').collect::<Vec<_>>()))
+        .map(str::to_uppercase)
 }
 
 /// The error for a statement that is not supported. Call it after `parse_object`, which takes the supported forms of ALTER.
@@ -35,7 +36,9 @@ pub(super) fn statement(c: &TokenCursor<'_>) -> Option<Error> {
         let error = c.refuse(&name);
         return Some(match name.as_str() {
             "CHECKPOINT" => error.with_hint("Use FLUSH."),
-            _ if name.ends_with("RECURSIVE VIEW") => error.with_hint("Use CREATE VIEW ... AS WITH RECURSIVE."),
+            _ if name.ends_with("RECURSIVE VIEW") => {
+                error.with_hint("Use CREATE VIEW ... AS WITH RECURSIVE.")
+            }
             _ => error,
         });
     }
@@ -73,5 +76,8 @@ pub(super) fn alter_action(c: &TokenCursor<'_>, kind: &str) -> Error {
 /// Whether the cursor is at an action such as `SET SCHEMA s`, and not at an option such as `SET schema.registry = ...`.
 pub(super) fn is_at_set_action(c: &TokenCursor<'_>) -> bool {
     let mut ahead = c.clone();
-    eat_phrase(&mut ahead, SET_ACTIONS).is_some() && !ahead.at(&Token::Period) && !ahead.at(&Token::Eq) && !ahead.at_words(&["to"])
+    eat_phrase(&mut ahead, SET_ACTIONS).is_some()
+        && !ahead.at(&Token::Period)
+        && !ahead.at(&Token::Eq)
+        && !ahead.at_words(&["to"])
 }

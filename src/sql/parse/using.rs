@@ -13,10 +13,15 @@ pub(super) fn with_aliases_inside(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWi
         at += found + 1;
         let Some(end) = list_end(&tokens[at..]).map(|e| at + e) else { continue };
         let alias = match tokens.get(end + 1..end + 3) {
-            Some([keyword, TokenWithSpan { token: Token::Word(w), .. }]) if is(keyword, Keyword::AS) => w.clone(),
+            Some([keyword, TokenWithSpan { token: Token::Word(w), .. }])
+                if is(keyword, Keyword::AS) =>
+            {
+                w.clone()
+            }
             _ => continue,
         };
-        let name = format!("{JOIN_ALIAS}{}", super::fold(&alias.value, alias.quote_style.is_some()));
+        let name =
+            format!("{JOIN_ALIAS}{}", super::fold(&alias.value, alias.quote_style.is_some()));
         let column = Word { value: name, quote_style: Some('"'), keyword: Keyword::NoKeyword };
         // `) AS j` becomes `, "j")`.
         let close = std::mem::replace(&mut tokens[end].token, Token::Comma);

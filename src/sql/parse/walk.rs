@@ -11,7 +11,10 @@ pub(crate) fn walk<B>(tree: &impl Visit, visitor: &mut dyn Visitor<Break = B>) -
 }
 
 /// The same for a visitor that changes the nodes.
-pub(crate) fn walk_mut<B>(tree: &mut impl VisitMut, visitor: &mut dyn VisitorMut<Break = B>) -> ControlFlow<B> {
+pub(crate) fn walk_mut<B>(
+    tree: &mut impl VisitMut,
+    visitor: &mut dyn VisitorMut<Break = B>,
+) -> ControlFlow<B> {
     let mut ending = BreakRecorder { visitor, result: None };
     let _ = tree.visit(&mut DynVisitor::<dyn VisitorMut<Break = ()>>(&mut ending));
     ending.result.map_or(ControlFlow::Continue(()), ControlFlow::Break)

@@ -24,9 +24,14 @@ impl Iterator for SqlWords<'_> {
                     return Some((rest[1..length.saturating_sub(1).max(1)].to_lowercase(), false));
                 }
                 c if c.is_ascii_alphabetic() || c == b'_' => {
-                    let end = rest.find(|c: char| !(c.is_alphanumeric() || c == '_' || c == '$')).unwrap_or(rest.len());
+                    let end = rest
+                        .find(|c: char| !(c.is_alphanumeric() || c == '_' || c == '$'))
+                        .unwrap_or(rest.len());
                     self.at += end;
-                    return Some((rest[..end].to_lowercase(), self.text[self.at..].trim_start().starts_with('(')));
+                    return Some((
+                        rest[..end].to_lowercase(),
+                        self.text[self.at..].trim_start().starts_with('('),
+                    ));
                 }
                 _ => self.at += rest.chars().next().map_or(1, char::len_utf8),
             }

@@ -45,11 +45,19 @@ const SYNTAX: &[(&[&str], ParseArguments)] = &[
     (&["cancel", "jobs"], cancel_jobs),
     (&["wait"], |_| Ok(AdminCommand::Wait)),
     (&["recover"], |_| Ok(AdminCommand::Recover)),
-    (&["alter", "system", "backup"], |c| Ok(AdminCommand::BackUp(c.peek().map(|_| c.string()).transpose()?))),
+    (&["alter", "system", "backup"], |c| {
+        Ok(AdminCommand::BackUp(c.peek().map(|_| c.string()).transpose()?))
+    }),
     (&["alter", "system", "drop", "backup"], |c| Ok(AdminCommand::DropBackup(c.string()?))),
-    (&["alter", "system", "drain", "node"], |c| Ok(AdminCommand::Node(NodeAdminCommand::Drain(NodeId(id(c)?))))),
-    (&["alter", "system", "remove", "node"], |c| Ok(AdminCommand::Node(NodeAdminCommand::Remove(NodeId(id(c)?))))),
-    (&["alter", "system", "promote", "node"], |c| Ok(AdminCommand::Node(NodeAdminCommand::Promote(NodeId(id(c)?))))),
+    (&["alter", "system", "drain", "node"], |c| {
+        Ok(AdminCommand::Node(NodeAdminCommand::Drain(NodeId(id(c)?))))
+    }),
+    (&["alter", "system", "remove", "node"], |c| {
+        Ok(AdminCommand::Node(NodeAdminCommand::Remove(NodeId(id(c)?))))
+    }),
+    (&["alter", "system", "promote", "node"], |c| {
+        Ok(AdminCommand::Node(NodeAdminCommand::Promote(NodeId(id(c)?))))
+    }),
     (&["verify", "store"], |_| Ok(AdminCommand::VerifyStore)),
     (&["show", "definitions"], |_| Ok(AdminCommand::ShowDefinitions)),
     (&["apply"], |c| Ok(AdminCommand::Apply(Box::new(ApplyRequest::parse(c)?)))),
@@ -70,7 +78,11 @@ fn cancel_jobs(c: &mut TokenCursor<'_>) -> Result<AdminCommand> {
 impl AdminCommand {
     /// `None` if this is another statement.
     pub(crate) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<Self>> {
-        SYNTAX.iter().find(|(keywords, _)| c.eat_words(keywords)).map(|(_, arguments)| arguments(c)).transpose()
+        SYNTAX
+            .iter()
+            .find(|(keywords, _)| c.eat_words(keywords))
+            .map(|(_, arguments)| arguments(c))
+            .transpose()
     }
 
     /// Checks a user who is no superuser.
@@ -78,7 +90,9 @@ impl AdminCommand {
         match self {
             // APPLY checks each statement that it runs.
             Self::Flush | Self::Wait | Self::ShowDefinitions | Self::Apply(_) => Ok(()),
-            Self::CancelJobs(jobs) => jobs.iter().try_for_each(|job| check_owner_if_exists(binder, PrivilegeObject::Relation(*job))),
+            Self::CancelJobs(jobs) => jobs
+                .iter()
+                .try_for_each(|job| check_owner_if_exists(binder, PrivilegeObject::Relation(*job))),
             Self::Recover => superuser_required("recover quarantined jobs"),
             Self::BackUp(_) | Self::DropBackup(_) => superuser_required("create or drop backups"),
             Self::Node(_) => superuser_required("change the cluster"),
@@ -98,7 +112,9 @@ impl AdminCommand {
             Self::VerifyStore => ("VERIFY", "store", &["object", "table_id", "problem"]),
             Self::Compact => ("VACUUM", "store", &[]),
             Self::ShowDefinitions => ("SHOW", "show", &["statement"]),
-            Self::Apply(_) => ("APPLY", "create", &["action", "kind", "name", "loses", "reason", "statement"]),
+            Self::Apply(_) => {
+                ("APPLY", "create", &["action", "kind", "name", "loses", "reason", "statement"])
+            }
         };
         CommandDescription { tag, kind, columns }
     }

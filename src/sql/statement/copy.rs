@@ -60,12 +60,17 @@ pub enum CopyColumns {
 impl CopyColumns {
     /// For each copied column, whether the option applies to it.
     pub fn among(&self, copied: &[&str]) -> eddyline_types::Result<Vec<bool>> {
-        let CopyColumns::Named(names) = self else { return Ok(vec![*self == CopyColumns::All; copied.len()]) };
+        let CopyColumns::Named(names) = self else {
+            return Ok(vec![*self == CopyColumns::All; copied.len()]);
+        };
         match names.iter().find(|name| !copied.contains(&name.as_str())) {
-            Some(name) => {
-                Err(eddyline_types::Error::user(eddyline_types::SqlState("42P10"), format!("column \"{name}\" not referenced by COPY")))
+            Some(name) => Err(eddyline_types::Error::user(
+                eddyline_types::SqlState("42P10"),
+                format!("column \"{name}\" not referenced by COPY"),
+            )),
+            None => {
+                Ok(copied.iter().map(|column| names.iter().any(|name| name == column)).collect())
             }
-            None => Ok(copied.iter().map(|column| names.iter().any(|name| name == column)).collect()),
         }
     }
 }

@@ -41,14 +41,19 @@ pub struct AlterConnector {
 impl AlterConnector {
     /// The catalog change for this state of the relation.
     pub fn applied_to(&self, relation: &Relation) -> CatalogChange {
-        let mut options = relation.spec.as_ref().map(|spec| spec.options.clone()).unwrap_or_default();
+        let mut options =
+            relation.spec.as_ref().map(|spec| spec.options.clone()).unwrap_or_default();
         for (name, value) in &self.values {
             match value {
                 Some(value) => options.insert(name.clone(), value.clone()),
                 None => options.remove(name),
             };
         }
-        CatalogChange::Configure { relation: relation.id, options, definition: format!("{};\n{}", relation.definition, self.statement) }
+        CatalogChange::Configure {
+            relation: relation.id,
+            options,
+            definition: format!("{};\n{}", relation.definition, self.statement),
+        }
     }
 }
 
@@ -143,7 +148,14 @@ pub struct CreateRelation {
 impl CreateRelation {
     /// A relation without sequences, whose name is free.
     pub fn new(relation: Relation, graph: Option<FragmentGraph>) -> Self {
-        CreateRelation { relation, graph, exists: false, if_not_exists: false, notices: Vec::new(), sequences: Vec::new() }
+        CreateRelation {
+            relation,
+            graph,
+            exists: false,
+            if_not_exists: false,
+            notices: Vec::new(),
+            sequences: Vec::new(),
+        }
     }
 }
 

@@ -23,14 +23,24 @@ fn quoted(name: &str) -> String {
 }
 
 fn option_list(options: &[(String, String)]) -> String {
-    Vec::from_iter(options.iter().map(|(name, value)| format!("{name} = '{}'", value.replace('\'', "''")))).join(", ")
+    Vec::from_iter(
+        options.iter().map(|(name, value)| format!("{name} = '{}'", value.replace('\'', "''"))),
+    )
+    .join(", ")
 }
 
 impl DiscoveredSchema {
     fn column_list(&self) -> String {
-        let key = (!self.key.is_empty())
-            .then(|| format!("PRIMARY KEY ({})", Vec::from_iter(self.key.iter().map(|name| quoted(name))).join(", ")));
-        Vec::from_iter(self.columns.iter().map(|(name, of)| format!("{} {of}", quoted(name))).chain(key)).join(", ")
+        let key = (!self.key.is_empty()).then(|| {
+            format!(
+                "PRIMARY KEY ({})",
+                Vec::from_iter(self.key.iter().map(|name| quoted(name))).join(", ")
+            )
+        });
+        Vec::from_iter(
+            self.columns.iter().map(|(name, of)| format!("{} {of}", quoted(name))).chain(key),
+        )
+        .join(", ")
     }
 
     /// Adds the encoding and the options to a definition, in which `after_encoding` bytes follow the name of an encoding.
@@ -45,8 +55,14 @@ impl DiscoveredSchema {
             Some(stated) => format!("({}, {stated}", option_list(&self.encode_options)),
             None => format!("{gap}({}) {end}", option_list(&self.encode_options)),
         };
-        let with = (!self.options.is_empty()).then(|| format!("\nWITH ({})", option_list(&self.options)));
-        format!("{start}{}{}{}", format.unwrap_or_default(), end.trim_end(), with.unwrap_or_default())
+        let with =
+            (!self.options.is_empty()).then(|| format!("\nWITH ({})", option_list(&self.options)));
+        format!(
+            "{start}{}{}{}",
+            format.unwrap_or_default(),
+            end.trim_end(),
+            with.unwrap_or_default()
+        )
     }
 }
 
@@ -61,11 +77,23 @@ impl ParsedStatement {
         let listed = format!("{before}{}{after}", found.column_list());
         statement.text = found.with_clauses(&listed, tree.after_encoding);
         tree.options_at = tree.options_at.map(|at| at + listed.len() - self.text.len());
-        let located = |name: String| LocatedName { name, position: self.offset + before.chars().count() as u32 + 1 };
+        let located = |name: String| LocatedName {
+            name,
+            position: self.offset + before.chars().count() as u32 + 1,
+        };
         for (at, (name, of)) in found.columns.into_iter().enumerate() {
             let data_type = parse_type(&of)?;
-            tree.columns
-                .insert(at, ColumnTree { name: located(name), data_type, not_null: false, default: None, generated: None, numbered: None });
+            tree.columns.insert(
+                at,
+                ColumnTree {
+                    name: located(name),
+                    data_type,
+                    not_null: false,
+                    default: None,
+                    generated: None,
+                    numbered: None,
+                },
+            );
         }
         tree.has_star = false;
         tree.primary_key.extend(found.key.into_iter().map(located));

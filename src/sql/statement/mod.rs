@@ -11,10 +11,15 @@ mod transaction;
 
 pub use admin::{AdminCommand, CommandDescription};
 pub use copy::{CopyColumns, CopyIn, CopyOptions};
-pub use ddl::{AlterConnector, CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule};
+pub use ddl::{
+    AlterConnector, CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition,
+    TableLoad, ValidationRule,
+};
 pub use discovery::DiscoveredSchema;
 pub use eddyline_protocol::control::DmlKind;
-pub use transaction::{IsolationLevel, SavepointKind, TableLock, TransactionModes, TransactionStatement};
+pub use transaction::{
+    IsolationLevel, SavepointKind, TableLock, TransactionModes, TransactionStatement,
+};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -60,7 +65,11 @@ impl ParsedStatement {
 
     /// For a COPY, whether its rows go to the client.
     pub fn copies_out(&self) -> Option<bool> {
-        if let crate::parse::StatementTree::Copy(copy) = &self.tree { copy.file.is_none().then_some(copy.to) } else { None }
+        if let crate::parse::StatementTree::Copy(copy) = &self.tree {
+            copy.file.is_none().then_some(copy.to)
+        } else {
+            None
+        }
     }
 }
 
@@ -94,7 +103,10 @@ pub trait SystemTables: Send + Sync {
     }
 
     /// The statistics of a relation, if they are at hand. The caller may sample the missing ones and bind again.
-    fn statistics(&self, _relation: eddyline_types::ObjectId) -> Option<Arc<eddyline_expr::cost::RelationStatistics>> {
+    fn statistics(
+        &self,
+        _relation: eddyline_types::ObjectId,
+    ) -> Option<Arc<eddyline_expr::cost::RelationStatistics>> {
         None
     }
 
@@ -106,11 +118,17 @@ pub trait SystemTables: Send + Sync {
 
     /// The messages of a source, with the columns that its connector fills.
     fn source(&self, source: &Relation) -> eddyline_types::Result<Arc<dyn TableSource>> {
-        Err(eddyline_types::Error::unsupported(format!("source \"{}\" cannot be read here", source.name)))
+        Err(eddyline_types::Error::unsupported(format!(
+            "source \"{}\" cannot be read here",
+            source.name
+        )))
     }
 
     /// Names and SQL types of the columns of some files. The caller may have to sample them and bind again.
-    fn file_columns(&self, _files: &ConnectorSpec) -> eddyline_types::Result<Vec<(String, String)>> {
+    fn file_columns(
+        &self,
+        _files: &ConnectorSpec,
+    ) -> eddyline_types::Result<Vec<(String, String)>> {
         Err(eddyline_types::Error::unsupported("files cannot be read here"))
     }
 
@@ -120,7 +138,11 @@ pub trait SystemTables: Send + Sync {
     }
 
     /// The rows of some files.
-    fn file_rows(&self, _files: &ConnectorSpec, _columns: &[eddyline_protocol::ColumnDef]) -> eddyline_types::Result<Arc<dyn TableSource>> {
+    fn file_rows(
+        &self,
+        _files: &ConnectorSpec,
+        _columns: &[eddyline_protocol::ColumnDef],
+    ) -> eddyline_types::Result<Arc<dyn TableSource>> {
         Err(eddyline_types::Error::unsupported("files cannot be read here"))
     }
 
@@ -131,7 +153,10 @@ pub trait SystemTables: Send + Sync {
     }
 
     /// Refuses wrong options of a model call.
-    fn check_endpoint(&self, spec: &eddyline_protocol::ConnectorSpec) -> eddyline_types::Result<()> {
+    fn check_endpoint(
+        &self,
+        spec: &eddyline_protocol::ConnectorSpec,
+    ) -> eddyline_types::Result<()> {
         let _ = spec;
         Ok(())
     }
@@ -162,7 +187,11 @@ pub trait SystemTables: Send + Sync {
 
 /// Calls a function with columns of arguments and their number of rows, and waits for it.
 pub type RoutineRunner = Arc<
-    dyn Fn(&Arc<eddyline_protocol::function::Routine>, Vec<arrow::array::ArrayRef>, usize) -> eddyline_types::Result<arrow::array::ArrayRef>
+    dyn Fn(
+            &Arc<eddyline_protocol::function::Routine>,
+            Vec<arrow::array::ArrayRef>,
+            usize,
+        ) -> eddyline_types::Result<arrow::array::ArrayRef>
         + Send
         + Sync,
 >;
@@ -181,9 +210,20 @@ impl SystemTables for NoSystemTables {
 #[allow(missing_docs)]
 pub enum CdcStatement {
     /// `CREATE TABLE .. (*) FROM`: the source's columns, and its key unless `has_key`, belong between the two parts of the statement.
-    FindColumns { source: Arc<Relation>, table: ConnectorSpec, create: Box<ParsedStatement>, options: Vec<(String, String)> },
+    FindColumns {
+        source: Arc<Relation>,
+        table: ConnectorSpec,
+        create: Box<ParsedStatement>,
+        options: Vec<(String, String)>,
+    },
     /// IMPORT FOREIGN SCHEMA: the tables that are listed, or all others.
-    Import { source: Arc<Relation>, schema: String, listed: Vec<String>, are_excluded: bool, into: String },
+    Import {
+        source: Arc<Relation>,
+        schema: String,
+        listed: Vec<String>,
+        are_excluded: bool,
+        into: String,
+    },
     /// RESNAPSHOT.
     Resnapshot { tables: Vec<Arc<Relation>>, tag: &'static str },
     /// VERIFY TABLE.
@@ -542,7 +582,9 @@ pub enum CompoundStep {
 impl CompoundStatement {
     /// The steps that change a table.
     pub fn modifications(&self) -> impl Iterator<Item = &DmlStatement> {
-        self.steps.iter().filter_map(|step| if let CompoundStep::Modify(dml) = step { Some(dml.as_ref()) } else { None })
+        self.steps.iter().filter_map(|step| {
+            if let CompoundStep::Modify(dml) = step { Some(dml.as_ref()) } else { None }
+        })
     }
 }
 

@@ -66,8 +66,12 @@ pub enum IsolationLevel {
 
 impl IsolationLevel {
     /// All levels.
-    pub const ALL: [IsolationLevel; 4] =
-        [IsolationLevel::ReadUncommitted, IsolationLevel::ReadCommitted, IsolationLevel::RepeatableRead, IsolationLevel::Serializable];
+    pub const ALL: [IsolationLevel; 4] = [
+        IsolationLevel::ReadUncommitted,
+        IsolationLevel::ReadCommitted,
+        IsolationLevel::RepeatableRead,
+        IsolationLevel::Serializable,
+    ];
 
     /// As SHOW gives it.
     pub fn name(self) -> &'static str {

@@ -58,11 +58,19 @@ impl AggStrategy {
 
 impl StreamPlanner<'_> {
     pub(super) fn aggregate(&mut self, aggregate: &Aggregate) -> Result<StreamPlan> {
-        if let Some(split) = super::time::clock_rewrites::without_timed_filters(aggregate).map_err(from_datafusion)? {
+        if let Some(split) = super::time::clock_rewrites::without_timed_filters(aggregate)
+            .map_err(from_datafusion)?
+        {
             return self.aggregate(&split);
         }
         let input = self.lower(&aggregate.input, false)?;
-        let mut below = AggProjection { schema: aggregate.input.schema(), logical: vec![], exprs: vec![], plain: vec![], fields: vec![] };
+        let mut below = AggProjection {
+            schema: aggregate.input.schema(),
+            logical: vec![],
+            exprs: vec![],
+            plain: vec![],
+            fields: vec![],
+        };
         let sets = match aggregate.group_expr.as_slice() {
             [Logical::GroupingSet(sets)] => Some(sets),
             _ => None,
@@ -71,28 +79,49 @@ impl StreamPlanner<'_> {
             Some(sets) => sets.distinct_expr(),
             None => aggregate.group_expr.iter().collect(),
         };
-        let mut positions = listed.iter().map(|group| below.add(unalias(group))).collect::<Result<Vec<_>>>()?;
+        let mut positions =
+            listed.iter().map(|group| below.add(unalias(group))).collect::<Result<Vec<_>>>()?;
         let groups = below.logical.len();
         // The calls' inputs follow the columns that grouping sets add.
         let shift = if sets.is_some() { groups + 1 } else { 0 };
-        let functions: Vec<&AggregateFunction> = aggregate.aggr_expr.iter().map(function).collect::<Result<_>>()?;
+        let functions: Vec<&AggregateFunction> =
+            aggregate.aggr_expr.iter().map(function).collect::<Result<_>>()?;
         let shown = aggregate.schema.fields().len() - functions.len();
         // The grand total of grouping sets needs at least one column to produce a row.
-        let (is_padded, padding) = (sets.is_some() && functions.is_empty(), [FieldRef::new(Field::new("", DataType::Int64, false))]);
+        let (is_padded, padding) = (
+            sets.is_some() && functions.is_empty(),
+            [FieldRef::new(Field::new("", DataType::Int64, false))],
+        );
         let fields = if is_padded { &padding } else { &aggregate.schema.fields()[shown..] };
-        let calls = if functions.iter().all(|f| kind(f).is_some() || self.catalog.codec >= PACKED && statistic(f).is_some()) {
-            let call = |f: &&AggregateFunction| Ok(call(f, &mut below)?.mapped(|column| column + shift));
-            let count = StreamAggCall { function: AggFunction::Count, argument: None, distinct: false, filter: None };
-            AggStrategy::Hash(if is_padded { vec![count] } else { functions.iter().map(call).collect::<Result<_>>()? })
+        let calls = if functions
+            .iter()
+            .all(|f| kind(f).is_some() || self.catalog.codec >= PACKED && statistic(f).is_some())
+        {
+            let call =
+                |f: &&AggregateFunction| Ok(call(f, &mut below)?.mapped(|column| column + shift));
+            let count = StreamAggCall {
+                function: AggFunction::Count,
+                argument: None,
+                distinct: false,
+                filter: None,
+            };
+            AggStrategy::Hash(if is_padded {
+                vec![count]
+            } else {
+                functions.iter().map(call).collect::<Result<_>>()?
+            })
         } else {
-            let call = |(f, field): (&&AggregateFunction, &FieldRef)| over_group(f, field, &mut below, shift);
+            let call = |(f, field): (&&AggregateFunction, &FieldRef)| {
+                over_group(f, field, &mut below, shift)
+            };
             AggStrategy::Group(functions.iter().zip(fields).map(call).collect::<Result<_>>()?)
         };
         if below.logical.is_empty() && matches!(calls, AggStrategy::Group(_)) {
             // Stored rows need at least one column.
             below.add(&lit(true))?;
         }
-        let constants: Vec<usize> = (0..groups).filter(|g| matches!(below.logical[*g], Logical::Literal(..))).collect();
+        let constants: Vec<usize> =
+            (0..groups).filter(|g| matches!(below.logical[*g], Logical::Literal(..))).collect();
         let AggProjection { logical, exprs, plain, fields: below, .. } = below;
         let input = project_plan(input, exprs, plain, below, false)?;
         let outputs = |input: &StreamPlan| -> Vec<Field> {
@@ -111,13 +140,19 @@ impl StreamPlanner<'_> {
         }
         let outputs = outputs(&input);
         let mut plan = agg_plan(input, groups, &constants, &calls, outputs);
-        for (group, key) in logical[..groups].iter().enumerate().filter(|(_, key)| without_canonical(key) != *key) {
+        for (group, key) in
+            logical[..groups].iter().enumerate().filter(|(_, key)| without_canonical(key) != *key)
+        {
             let represents = |call: &&AggregateFunction| {
                 call.func.name() == "min"
                     && call.params.filter.is_none()
                     && unalias(&call.params.args[0]) == unalias(without_canonical(key))
             };
-            functions.iter().position(represents).into_iter().for_each(|call| key_by_representative(&mut plan, group, groups + call));
+            functions
+                .iter()
+                .position(represents)
+                .into_iter()
+                .for_each(|call| key_by_representative(&mut plan, group, groups + call));
         }
         if shown == groups {
             return Ok(plan);
@@ -131,16 +166,26 @@ impl StreamPlanner<'_> {
 /// The value that a query shows for a group identifies it as its canonical form does.
 fn key_by_representative(plan: &mut StreamPlan, canonical: usize, shown: usize) {
     let hashed = match &mut plan.dist {
-        RowDistribution::Hash(hash) if hashes_by_value(plan.schema[shown].data_type()) => Some(hash),
+        RowDistribution::Hash(hash) if hashes_by_value(plan.schema[shown].data_type()) => {
+            Some(hash)
+        }
         _ => None,
     };
-    plan.key.iter_mut().chain(hashed).flatten().filter(|at| **at == canonical).for_each(|at| *at = shown);
+    plan.key
+        .iter_mut()
+        .chain(hashed)
+        .flatten()
+        .filter(|at| **at == canonical)
+        .for_each(|at| *at = shown);
 }
 
 fn function(expr: &Logical) -> Result<&AggregateFunction> {
     match unalias(expr) {
         Logical::AggregateFunction(function) => Ok(function),
-        _ => Err(refused(&format!("the aggregate {expr}"), "Compute it when you select from the view.")),
+        _ => Err(refused(
+            &format!("the aggregate {expr}"),
+            "Compute it when you select from the view.",
+        )),
     }
 }
 
@@ -148,9 +193,18 @@ fn function(expr: &Logical) -> Result<&AggregateFunction> {
 fn masks(sets: &GroupingSet, place: impl Fn(&Logical) -> Option<usize>) -> Result<Vec<Vec<bool>>> {
     let all = sets.distinct_expr();
     let lists: Vec<Vec<&Logical>> = match sets {
-        GroupingSet::Rollup(exprs) => (0..=exprs.len()).rev().map(|n| exprs[..n].iter().collect()).collect(),
+        GroupingSet::Rollup(exprs) => {
+            (0..=exprs.len()).rev().map(|n| exprs[..n].iter().collect()).collect()
+        }
         GroupingSet::Cube(exprs) => {
-            let chosen = |set: usize| exprs.iter().enumerate().filter(move |(i, _)| set >> i & 1 == 1).map(|(_, e)| e).collect();
+            let chosen = |set: usize| {
+                exprs
+                    .iter()
+                    .enumerate()
+                    .filter(move |(i, _)| set >> i & 1 == 1)
+                    .map(|(_, e)| e)
+                    .collect()
+            };
             (0..1usize << exprs.len().min(16)).map(chosen).collect()
         }
         GroupingSet::GroupingSets(lists) => lists.iter().map(|l| l.iter().collect()).collect(),
@@ -159,7 +213,8 @@ fn masks(sets: &GroupingSet, place: impl Fn(&Logical) -> Option<usize>) -> Resul
     let mask = |list: Vec<&Logical>| {
         let mut mask = vec![true; groups];
         for expr in list {
-            mask[place(expr).ok_or_else(|| Error::internal("a grouping set has an unknown column"))?] = false;
+            mask[place(expr)
+                .ok_or_else(|| Error::internal("a grouping set has an unknown column"))?] = false;
         }
         Ok(mask)
     };
@@ -179,16 +234,32 @@ fn grouping_sets(
         let text = value.to_string();
         let nullable = value.is_null();
         let data_type = value.data_type();
-        Ok::<_, Error>(Expr { bytes: encode_positional(&Logical::Literal(value, None))?, text, data_type, nullable })
+        Ok::<_, Error>(Expr {
+            bytes: encode_positional(&Logical::Literal(value, None))?,
+            text,
+            data_type,
+            nullable,
+        })
     };
-    let null = |field: &Field| constant(ScalarValue::try_from(field.data_type()).map_err(from_datafusion)?);
+    let null = |field: &Field| {
+        constant(ScalarValue::try_from(field.data_type()).map_err(from_datafusion)?)
+    };
     // The bits above the mask count earlier duplicates of the set.
     let number = |set: usize| {
         let before = masks[..set].iter().filter(|m| **m == masks[set]).count() as u64;
         let mask = masks[set].iter().fold(0u64, |bits, is_null| bits << 1 | u64::from(*is_null));
-        constant(ScalarValue::UInt64(Some(mask | before << groups)).cast_to(id.data_type()).map_err(from_datafusion)?)
+        constant(
+            ScalarValue::UInt64(Some(mask | before << groups))
+                .cast_to(id.data_type())
+                .map_err(from_datafusion)?,
+        )
     };
-    let all = input.schema.iter().enumerate().map(|(i, f)| column_expr(i, f)).collect::<Result<Vec<_>>>()?;
+    let all = input
+        .schema
+        .iter()
+        .enumerate()
+        .map(|(i, f)| column_expr(i, f))
+        .collect::<Result<Vec<_>>>()?;
     let (mut lists, mut totals) = (Vec::new(), Vec::new());
     for (set, mask) in masks.iter().enumerate() {
         let mut list = Vec::new();
@@ -200,11 +271,23 @@ fn grouping_sets(
         if mask.contains(&false) { lists.push(list) } else { totals.push(list) }
     }
     let nullable = input.schema[..groups].iter().map(|f| f.clone().with_nullable(true));
-    let schema: Vec<Field> = nullable.chain([id.clone()]).chain(input.schema.iter().cloned()).collect();
+    let schema: Vec<Field> =
+        nullable.chain([id.clone()]).chain(input.schema.iter().cloned()).collect();
     let expand = |lists: Vec<Vec<Expr>>, schema: &[Field], input: &StreamPlan| {
-        let dist = if input.dist == RowDistribution::Single { RowDistribution::Single } else { RowDistribution::Any };
+        let dist = if input.dist == RowDistribution::Single {
+            RowDistribution::Single
+        } else {
+            RowDistribution::Any
+        };
         let append_only = input.append_only;
-        StreamPlan { op: StreamOp::Expand { lists }, schema: schema.to_vec(), key: None, append_only, dist, inputs: vec![input.clone()] }
+        StreamPlan {
+            op: StreamOp::Expand { lists },
+            schema: schema.to_vec(),
+            key: None,
+            append_only,
+            dist,
+            inputs: vec![input.clone()],
+        }
     };
     let mut parts = Vec::new();
     if !lists.is_empty() {
@@ -220,7 +303,8 @@ fn grouping_sets(
         for (i, field) in total.schema.iter().enumerate() {
             exprs.push(column_expr(i, field)?);
         }
-        let shown: Vec<Field> = schema[..=groups].iter().cloned().chain(total.schema.clone()).collect();
+        let shown: Vec<Field> =
+            schema[..=groups].iter().cloned().chain(total.schema.clone()).collect();
         let plain = (0..exprs.len()).map(|i| i.checked_sub(groups + 1)).collect();
         parts.push(project_plan(total, exprs, plain, shown, false)?);
     }
@@ -229,11 +313,23 @@ fn grouping_sets(
     }
     let schema = parts[0].schema.iter().map(|f| f.clone().with_nullable(true)).collect();
     let key = Some((0..=groups).collect());
-    Ok(StreamPlan { op: StreamOp::Union, inputs: parts, schema, key, append_only: false, dist: RowDistribution::Any })
+    Ok(StreamPlan {
+        op: StreamOp::Union,
+        inputs: parts,
+        schema,
+        key,
+        append_only: false,
+        dist: RowDistribution::Any,
+    })
 }
 
 /// A call over all rows of a group; its arguments become columns, but for constants.
-fn over_group(function: &AggregateFunction, field: &FieldRef, below: &mut AggProjection<'_>, shift: usize) -> Result<Expr> {
+fn over_group(
+    function: &AggregateFunction,
+    field: &FieldRef,
+    below: &mut AggProjection<'_>,
+    shift: usize,
+) -> Result<Expr> {
     let text = crate::encode::text(&Logical::AggregateFunction(function.clone()));
     let mut column = |expr: &mut Logical| {
         if !matches!(expr, Logical::Literal(..)) {
@@ -253,11 +349,19 @@ fn over_group(function: &AggregateFunction, field: &FieldRef, below: &mut AggPro
 
 /// An aggregate over an input that begins with the group columns; inserts the exchange that it needs. `constants` are group columns that are
 /// the same in all rows, so of no use in keys; `outputs` are the fields of the calls.
-pub(crate) fn agg_plan(input: StreamPlan, groups: usize, constants: &[usize], calls: &AggStrategy, outputs: Vec<Field>) -> StreamPlan {
+pub(crate) fn agg_plan(
+    input: StreamPlan,
+    groups: usize,
+    constants: &[usize],
+    calls: &AggStrategy,
+    outputs: Vec<Field>,
+) -> StreamPlan {
     let telling: Vec<usize> = (0..groups).filter(|g| !constants.contains(g)).collect();
     let input = match &input.dist {
         RowDistribution::Single => input,
-        RowDistribution::Hash(hash) if groups > 0 && hash.iter().all(|h| telling.contains(h)) => input,
+        RowDistribution::Hash(hash) if groups > 0 && hash.iter().all(|h| telling.contains(h)) => {
+            input
+        }
         _ => input.exchange(telling.clone()),
     };
     // The state's key starts with the distribution columns.
@@ -267,13 +371,25 @@ pub(crate) fn agg_plan(input: StreamPlan, groups: usize, constants: &[usize], ca
     };
     let mut group = first.clone();
     group.extend((0..groups).filter(|g| !first.contains(g)));
-    let schema: Vec<Field> = group.iter().map(|g| input.schema[*g].clone()).chain(outputs).collect();
-    let dist = if first.is_empty() { RowDistribution::Single } else { RowDistribution::Hash((0..first.len()).collect()) };
+    let schema: Vec<Field> =
+        group.iter().map(|g| input.schema[*g].clone()).chain(outputs).collect();
+    let dist = if first.is_empty() {
+        RowDistribution::Single
+    } else {
+        RowDistribution::Hash((0..first.len()).collect())
+    };
     let place = |g: usize| group.iter().position(|x| *x == g).expect("every group column is there");
     // A join on `l.a = r.x AND l.b = r.x` is distributed by `x, x`, so there may be more columns than groups.
     let back: Vec<usize> = (0..groups).map(place).chain(group.len()..schema.len()).collect();
     let key = Some(telling.into_iter().map(place).collect());
-    let plan = StreamPlan { op: calls.operator(group), inputs: vec![input], schema, key, append_only: false, dist };
+    let plan = StreamPlan {
+        op: calls.operator(group),
+        inputs: vec![input],
+        schema,
+        key,
+        append_only: false,
+        dist,
+    };
     plan.select(back)
 }
 
@@ -295,7 +411,11 @@ pub(crate) fn call_name(call: &StreamAggCall, input: &StreamPlan) -> String {
     };
     let distinct = if call.distinct { "DISTINCT " } else { "" };
     let filter = call.filter.map_or(String::new(), |f| format!(" FILTER ({})", name(f)));
-    format!("{}({distinct}{}{second}){filter}", call.function.name(), call.argument.map_or("*", name))
+    format!(
+        "{}({distinct}{}{second}){filter}",
+        call.function.name(),
+        call.argument.map_or("*", name)
+    )
 }
 
 fn unalias(expr: &Logical) -> &Logical {
@@ -329,8 +449,12 @@ fn statistic(function: &AggregateFunction) -> Option<AggFunction> {
         _ if function.params.distinct => return None,
         ("regr_sxy", [_, _]) => return Some(AggFunction::CoMoment(0)),
         ("mode", [_]) => OrderedSetKind::Mode,
-        ("percentile_disc", [_, Logical::Literal(ScalarValue::Float64(Some(share)), _)]) => OrderedSetKind::Discrete(share.to_bits()),
-        ("eddy_interpolated", [_, Logical::Literal(ScalarValue::Float64(Some(share)), _)]) => OrderedSetKind::Continuous(share.to_bits()),
+        ("percentile_disc", [_, Logical::Literal(ScalarValue::Float64(Some(share)), _)]) => {
+            OrderedSetKind::Discrete(share.to_bits())
+        }
+        ("eddy_interpolated", [_, Logical::Literal(ScalarValue::Float64(Some(share)), _)]) => {
+            OrderedSetKind::Continuous(share.to_bits())
+        }
         _ => return None,
     };
     Some(AggFunction::OrderedSet(OrderedSetCall { kind, descending }))
@@ -342,30 +466,49 @@ fn call(function: &AggregateFunction, below: &mut AggProjection<'_>) -> Result<S
         if let AggFunction::CoMoment(other) = &mut kind {
             *other = below.add(&function.params.args[1])?;
         }
-        let filter = function.params.filter.as_deref().map(|filter| below.add(filter)).transpose()?;
+        let filter =
+            function.params.filter.as_deref().map(|filter| below.add(filter)).transpose()?;
         return Ok(StreamAggCall { function: kind, argument, distinct: false, filter });
     }
     let name = function.func.name();
-    let kind = kind(function).ok_or_else(|| Error::internal(format!("{name}() has no incremental form")))?;
+    let kind = kind(function)
+        .ok_or_else(|| Error::internal(format!("{name}() has no incremental form")))?;
     let params = &function.params;
     let argument = match params.args.as_slice() {
-        [Logical::Literal(value, _)] if kind == AggFunction::Count && !value.is_null() && !params.distinct => None,
+        [Logical::Literal(value, _)]
+            if kind == AggFunction::Count && !value.is_null() && !params.distinct =>
+        {
+            None
+        }
         [] if kind == AggFunction::Count => None,
         [one] => Some(one),
-        _ => return Err(refused(&format!("{name}() with several arguments"), "Give it one argument.")),
+        _ => {
+            return Err(refused(
+                &format!("{name}() with several arguments"),
+                "Give it one argument.",
+            ));
+        }
     };
-    let argument = argument.map(|a| below.add(if kind == AggFunction::Sum { narrowest(a, below.schema) } else { a })).transpose()?;
+    let argument = argument
+        .map(|a| below.add(if kind == AggFunction::Sum { narrowest(a, below.schema) } else { a }))
+        .transpose()?;
     let filter = params.filter.as_deref().map(|f| below.add(f)).transpose()?;
     // Repeated values change nothing in these.
-    let distinct = params.distinct && matches!(kind, AggFunction::Count | AggFunction::Sum | AggFunction::Avg);
+    let distinct =
+        params.distinct && matches!(kind, AggFunction::Count | AggFunction::Sum | AggFunction::Avg);
     Ok(StreamAggCall { function: kind, argument, distinct, filter })
 }
 
 /// Strips widening casts from a sum's argument. Its state is exact for any type, so they only cost time.
 fn narrowest<'e>(argument: &'e Logical, schema: &DFSchema) -> &'e Logical {
-    let is_exact = |t: &DataType| t.is_integer() || matches!(t, DataType::Decimal128(..) | DataType::Decimal256(..));
+    let is_exact = |t: &DataType| {
+        t.is_integer() || matches!(t, DataType::Decimal128(..) | DataType::Decimal256(..))
+    };
     match argument {
-        Logical::Cast(c) if is_exact(c.field.data_type()) && matches!(c.expr.get_type(schema), Ok(from) if is_exact(&from)) => {
+        Logical::Cast(c)
+            if is_exact(c.field.data_type())
+                && matches!(c.expr.get_type(schema), Ok(from) if is_exact(&from)) =>
+        {
             narrowest(&c.expr, schema)
         }
         other => other,

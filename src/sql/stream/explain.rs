@@ -12,11 +12,17 @@ use crate::parse::StatementTree;
 use crate::statement::{BindContext, BoundStatement, KeyLookup, LookupValue, ParsedStatement};
 use eddyline_expr::pg_types;
 use eddyline_protocol::plan::{ExpiryBound, Parallelism, RetainedRows};
-use eddyline_protocol::{Catalog, Dispatch, EdgeFrom, Fragment, FragmentGraph, FragmentHead, OperatorKind, TableDesc};
+use eddyline_protocol::{
+    Catalog, Dispatch, EdgeFrom, Fragment, FragmentGraph, FragmentHead, OperatorKind, TableDesc,
+};
 use eddyline_types::{Error, Result};
 
 /// Binds EXPLAIN statement.
-pub(crate) fn bind_explain(inner: &ParsedStatement, context: &BindContext<'_>, json: bool) -> Result<BoundStatement> {
+pub(crate) fn bind_explain(
+    inner: &ParsedStatement,
+    context: &BindContext<'_>,
+    json: bool,
+) -> Result<BoundStatement> {
     let mut lines = Vec::new();
     match bind(inner, context, &[])? {
         BoundStatement::Query(select) => {
@@ -32,19 +38,30 @@ pub(crate) fn bind_explain(inner: &ParsedStatement, context: &BindContext<'_>, j
             }
         }
         BoundStatement::Dml(dml) => {
-            lines.push(format!("{:?} of {}", dml.kind, relation_name(context.catalog, dml.relation)));
+            lines.push(format!(
+                "{:?} of {}",
+                dml.kind,
+                relation_name(context.catalog, dml.relation)
+            ));
             logical(&dml.rows.plan, 1, &mut lines);
             direct(dml.direct.as_deref(), &mut lines);
         }
         BoundStatement::Ddl(ddl) if matches!(inner.tree, StatementTree::Create(_)) => {
             for step in &ddl.steps {
                 if let crate::statement::DdlStep::Create(created) = step {
-                    created.graph.iter().for_each(|graph| fragments(graph, context.catalog, &mut lines));
+                    created
+                        .graph
+                        .iter()
+                        .for_each(|graph| fragments(graph, context.catalog, &mut lines));
                 }
             }
         }
         BoundStatement::CreateRelation(created) => match &created.graph {
-            None => lines.push(format!("{} {}: no streaming job", created.relation.kind.name(), created.relation.name)),
+            None => lines.push(format!(
+                "{} {}: no streaming job",
+                created.relation.kind.name(),
+                created.relation.name
+            )),
             Some(graph) => {
                 let binder = Binder::new(inner, context, &[], false);
                 binder.is_explained.set(true);
@@ -58,7 +75,9 @@ pub(crate) fn bind_explain(inner: &ParsedStatement, context: &BindContext<'_>, j
                 fragments(graph, context.catalog, &mut lines);
             }
         },
-        BoundStatement::Execute { name, .. } => return Ok(BoundStatement::ExplainExecute { name, json }),
+        BoundStatement::Execute { name, .. } => {
+            return Ok(BoundStatement::ExplainExecute { name, json });
+        }
         _ => {
             return Err(Error::unsupported("EXPLAIN of this statement is not supported")
                 .with_hint("Use EXPLAIN with SELECT, INSERT, UPDATE, DELETE, EXECUTE, or CREATE TABLE, MATERIALIZED VIEW or SINK."));
@@ -74,7 +93,8 @@ fn relation_name(catalog: &Catalog, id: eddyline_types::ObjectId) -> String {
 /// Describes a key lookup.
 pub(crate) fn lookup(lookup: &KeyLookup, catalog: &Catalog) -> String {
     let relation = catalog.relations.get(&lookup.relation);
-    let column = |c: usize| relation.and_then(|r| r.columns.get(c)).map_or("?", |c| c.name.as_str());
+    let column =
+        |c: usize| relation.and_then(|r| r.columns.get(c)).map_or("?", |c| c.name.as_str());
     let table = relation.and_then(|r| r.table).and_then(|t| catalog.table(t));
     let key: Vec<String> = lookup
         .key
@@ -82,7 +102,9 @@ pub(crate) fn lookup(lookup: &KeyLookup, catalog: &Catalog) -> String {
         .zip(table.map(|t| t.key_columns()).unwrap_or_default())
         .map(|(value, c)| match value {
             LookupValue::Constant(v) if v.data_type() == eddyline_types::sql_types::NUMERIC => {
-                let text = v.to_array().map(|number| eddyline_types::value_text::TextColumn::new(&number).text(0));
+                let text = v
+                    .to_array()
+                    .map(|number| eddyline_types::value_text::TextColumn::new(&number).text(0));
                 format!("{} = {}", column(c), text.unwrap_or_default())
             }
             LookupValue::Constant(v) => format!("{} = {v}", column(c)),
@@ -116,16 +138,18 @@ fn stream(job: &StreamJob, lines: &mut Vec<String>) {
     logical(&job.logical, 1, lines);
     lines.push(String::new());
     lines.push("Stream plan:".to_string());
-    let visible: Vec<&str> = job.columns.iter().filter(|c| !c.hidden).map(|c| c.name.as_str()).collect();
+    let visible: Vec<&str> =
+        job.columns.iter().filter(|c| !c.hidden).map(|c| c.name.as_str()).collect();
     if job.columns.is_empty() {
         lines.push("  Sink".to_string());
     } else {
         let key: Vec<&str> = job.key.iter().map(|k| job.columns[*k].name.as_str()).collect();
-        let key = if job.key.is_empty() && job.columns.len() == visible.len() && job.tree.key.is_none() {
-            "rows may repeat".to_string()
-        } else {
-            format!("key ({})", key.join(", "))
-        };
+        let key =
+            if job.key.is_empty() && job.columns.len() == visible.len() && job.tree.key.is_none() {
+                "rows may repeat".to_string()
+            } else {
+                format!("key ({})", key.join(", "))
+            };
         lines.push(format!("  Materialize ({}), {key}", visible.join(", ")));
     }
     node(&job.tree, 2, lines);
@@ -136,14 +160,19 @@ pub(super) fn names(plan: &StreamPlan, columns: &[usize]) -> String {
 }
 
 pub(super) fn name(plan: &StreamPlan, column: usize) -> String {
-    plan.schema.get(column).map_or_else(|| format!("?{column}"), |f| crate::bind_output_name(f.name()).to_string())
+    plan.schema
+        .get(column)
+        .map_or_else(|| format!("?{column}"), |f| crate::bind_output_name(f.name()).to_string())
 }
 
 fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
     let what = match &plan.op {
-        StreamOp::Source { relation, row_id } => format!("Source {}{}", relation.name, if *row_id { " with row id" } else { "" }),
+        StreamOp::Source { relation, row_id } => {
+            format!("Source {}{}", relation.name, if *row_id { " with row id" } else { "" })
+        }
         StreamOp::Backfill { relation, columns } => {
-            let columns: Vec<&str> = columns.iter().map(|c| relation.columns[*c].name.as_str()).collect();
+            let columns: Vec<&str> =
+                columns.iter().map(|c| relation.columns[*c].name.as_str()).collect();
             format!("Backfill {} ({})", relation.name, columns.join(", "))
         }
         StreamOp::Nothing => "Nothing".to_string(),
@@ -152,27 +181,46 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
             let items: Vec<String> = exprs
                 .iter()
                 .enumerate()
-                .map(|(i, e)| if e.text == name(plan, i) { e.text.clone() } else { format!("{} AS {}", e.text, name(plan, i)) })
+                .map(|(i, e)| {
+                    if e.text == name(plan, i) {
+                        e.text.clone()
+                    } else {
+                        format!("{} AS {}", e.text, name(plan, i))
+                    }
+                })
                 .collect();
             format!("Project {}", items.join(", "))
         }
         StreamOp::Select { columns } => format!("Select {}", names(&plan.inputs[0], columns)),
         StreamOp::Agg { group, calls, closes } => {
             let calls: Vec<String> = calls.iter().map(|c| call_name(c, &plan.inputs[0])).collect();
-            let group = if group.is_empty() { String::new() } else { format!(" by {}", names(&plan.inputs[0], group)) };
-            let closes = closes.map_or(String::new(), |at| format!(", emit on close by {}", name(plan, at)));
-            format!("HashAgg {}{group}{closes}", if calls.is_empty() { "distinct".to_string() } else { calls.join(", ") })
+            let group = if group.is_empty() {
+                String::new()
+            } else {
+                format!(" by {}", names(&plan.inputs[0], group))
+            };
+            let closes =
+                closes.map_or(String::new(), |at| format!(", emit on close by {}", name(plan, at)));
+            format!(
+                "HashAgg {}{group}{closes}",
+                if calls.is_empty() { "distinct".to_string() } else { calls.join(", ") }
+            )
         }
         StreamOp::Recursive { name } => format!("Recursive {name}"),
         StreamOp::Recursion { distinct, steps } => recursion(*distinct, steps),
         StreamOp::GroupAgg { group, calls } => {
             let calls: Vec<&str> = calls.iter().map(|c| c.text.as_str()).collect();
-            let group = if group.is_empty() { String::new() } else { format!(" by {}", names(&plan.inputs[0], group)) };
+            let group = if group.is_empty() {
+                String::new()
+            } else {
+                format!(" by {}", names(&plan.inputs[0], group))
+            };
             format!("GroupAgg {}{group}", calls.join(", "))
         }
         StreamOp::Expand { lists } => format!("Expand {} times", lists.len()),
         StreamOp::Unnest(unnest) => {
-            let lists: Vec<usize> = unnest.columns.iter().filter(|(_, is_list)| *is_list).map(|(c, _)| *c).collect();
+            let lists: Vec<usize> =
+                unnest.columns.iter().filter(|(_, is_list)| *is_list).map(|(c, _)| *c).collect();
             format!("Unnest {}", names(&plan.inputs[0], &lists))
         }
         StreamOp::Window { rows, functions, .. } => {
@@ -192,7 +240,11 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
     if plan.append_only {
         notes.push("append only".to_string());
     }
-    let marked: Vec<usize> = watermarks(plan).iter().enumerate().filter_map(|(at, bound)| bound.as_ref().map(|_| at)).collect();
+    let marked: Vec<usize> = watermarks(plan)
+        .iter()
+        .enumerate()
+        .filter_map(|(at, bound)| bound.as_ref().map(|_| at))
+        .collect();
     if !marked.is_empty() {
         notes.push(format!("watermark ({})", names(plan, &marked)));
     }
@@ -212,24 +264,45 @@ fn growth(table: &TableDesc, graph: &FragmentGraph) -> String {
     if let Some(expiry) = graph.expiries.iter().find(|expiry| expiry.table == table.id) {
         let column = crate::bind_output_name(table.schema.field(expiry.column).name());
         return match (&expiry.bound, &expiry.spared) {
-            (ExpiryBound::Age(seconds), _) => format!("bounded by a retention of {seconds} seconds"),
-            (_, Some((_, RetainedRows::Last(rows)))) => format!("bounded by the watermark of {column}, and {rows} older in each partition"),
+            (ExpiryBound::Age(seconds), _) => {
+                format!("bounded by a retention of {seconds} seconds")
+            }
+            (_, Some((_, RetainedRows::Last(rows)))) => {
+                format!("bounded by the watermark of {column}, and {rows} older in each partition")
+            }
             _ => format!("bounded by the watermark of {column}"),
         };
     }
     let of_fragment = |fragment: &Fragment| match &fragment.head {
-        FragmentHead::Source { offsets, .. } if *offsets == table.id => Some("bounded by the splits"),
-        FragmentHead::Backfill { progress, .. } if *progress == table.id => Some("bounded"),
-        FragmentHead::IndexJoin(join) if join.shared_table().is_some() && fragment.head.tables() == [table.id] => Some("bounded"),
-        _ => {
-            fragment.chain.iter().find(|node| node.kind.tables().contains(&table.id)).and_then(|node| node.kind.description().state_bound())
+        FragmentHead::Source { offsets, .. } if *offsets == table.id => {
+            Some("bounded by the splits")
         }
+        FragmentHead::Backfill { progress, .. } if *progress == table.id => Some("bounded"),
+        FragmentHead::IndexJoin(join)
+            if join.shared_table().is_some() && fragment.head.tables() == [table.id] =>
+        {
+            Some("bounded")
+        }
+        _ => fragment
+            .chain
+            .iter()
+            .find(|node| node.kind.tables().contains(&table.id))
+            .and_then(|node| node.kind.description().state_bound()),
     };
-    if table.key.is_empty() { "bounded" } else { graph.fragments.iter().find_map(of_fragment).unwrap_or("unbounded") }.to_owned()
+    if table.key.is_empty() {
+        "bounded"
+    } else {
+        graph.fragments.iter().find_map(of_fragment).unwrap_or("unbounded")
+    }
+    .to_owned()
 }
 
 pub(super) fn order(input: &StreamPlan, rows: &PartitionOrder) -> String {
-    let within = if rows.partition.is_empty() { String::new() } else { format!(" within {}", names(input, &rows.partition)) };
+    let within = if rows.partition.is_empty() {
+        String::new()
+    } else {
+        format!(" within {}", names(input, &rows.partition))
+    };
     let by = rows.order.iter().map(|k| {
         // NULLs are the largest values, as in Postgres.
         let nulls = match (k.descending, k.nulls_first) {
@@ -245,11 +318,19 @@ pub(super) fn order(input: &StreamPlan, rows: &PartitionOrder) -> String {
 
 fn recursion(distinct: bool, steps: &[RecursiveStep]) -> String {
     let line = steps.iter().map(|s| match &s.kind {
-        RecursiveStepOp::Linear(OperatorKind::Filter { predicate }) => format!("Filter {}", predicate.text),
+        RecursiveStepOp::Linear(OperatorKind::Filter { predicate }) => {
+            format!("Filter {}", predicate.text)
+        }
         RecursiveStepOp::Linear(kind) => kind.name().to_string(),
-        RecursiveStepOp::Join { join, port } => format!("HashJoin {:?} from the {}", join.kind, ["left", "right"][*port]).to_lowercase(),
+        RecursiveStepOp::Join { join, port } => {
+            format!("HashJoin {:?} from the {}", join.kind, ["left", "right"][*port]).to_lowercase()
+        }
     });
-    format!("Recursion {}: {}", if distinct { "UNION" } else { "UNION ALL" }, line.collect::<Vec<_>>().join(" > "))
+    format!(
+        "Recursion {}: {}",
+        if distinct { "UNION" } else { "UNION ALL" },
+        line.collect::<Vec<_>>().join(" > ")
+    )
 }
 
 fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) {
@@ -264,12 +345,22 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
         lines.push(format!("  Fragment {} ({parallelism}{output})", fragment.id));
         lines.push(format!("    {}", head(&fragment.head, catalog)));
         for node in &fragment.chain {
-            let readers = graph.edges.iter().filter(|edge| edge.from == EdgeFrom::Fragment(fragment.id)).count();
+            let readers = graph
+                .edges
+                .iter()
+                .filter(|edge| edge.from == EdgeFrom::Fragment(fragment.id))
+                .count();
             let is_shared = readers > 1 && matches!(node.kind, OperatorKind::HashAgg(_));
-            let shared = if is_shared { format!("; shared by {readers} readers") } else { String::new() };
+            let shared =
+                if is_shared { format!("; shared by {readers} readers") } else { String::new() };
             let state: String = match node.kind.description().state_text() {
                 Some(state) => format!("  [{state}{shared}]"),
-                None => node.kind.tables().iter().map(|table| format!("  [state table {table}]")).collect(),
+                None => node
+                    .kind
+                    .tables()
+                    .iter()
+                    .map(|table| format!("  [state table {table}]"))
+                    .collect(),
             };
             lines.push(format!("    {}{state}", node.kind.name()));
         }
@@ -291,7 +382,10 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
             Dispatch::Barriers => "barriers only".into(),
             Dispatch::Addressed => "own packets".into(),
         };
-        lines.push(format!("  {}: {from} -> fragment {}, columns {:?}, {how}", edge.id, edge.to, edge.columns));
+        lines.push(format!(
+            "  {}: {from} -> fragment {}, columns {:?}, {how}",
+            edge.id, edge.to, edge.columns
+        ));
     }
     lines.push("State tables:".to_string());
     for table in graph.tables.iter().filter(|t| t.id != graph.errors_table) {
@@ -299,33 +393,61 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
             .schema
             .fields()
             .iter()
-            .map(|f| format!("{} {}", crate::bind_output_name(f.name()), pg_types::name(f.data_type())))
+            .map(|f| {
+                format!("{} {}", crate::bind_output_name(f.name()), pg_types::name(f.data_type()))
+            })
             .collect();
-        let keys: Vec<&str> = table.key.iter().map(|k| crate::bind_output_name(table.schema.field(k.column).name())).collect();
+        let keys: Vec<&str> = table
+            .key
+            .iter()
+            .map(|k| crate::bind_output_name(table.schema.field(k.column).name()))
+            .collect();
         let main = if table.id == MAIN_TABLE { " (materialized)" } else { "" };
         let (columns, keys, growth) = (columns.join(", "), keys.join(", "), growth(table, graph));
-        lines.push(format!("  {}{main}: ({columns}) key ({keys}) distribution {}; {growth}", table.id, table.distribution));
+        lines.push(format!(
+            "  {}{main}: ({columns}) key ({keys}) distribution {}; {growth}",
+            table.id, table.distribution
+        ));
     }
 }
 
 fn head(head: &FragmentHead, catalog: &Catalog) -> String {
     match head {
         FragmentHead::Source { relation, spec, offsets } => {
-            format!("Source {} ({})  [offsets table {offsets}]", relation_name(catalog, *relation), spec.connector)
+            format!(
+                "Source {} ({})  [offsets table {offsets}]",
+                relation_name(catalog, *relation),
+                spec.connector
+            )
         }
         FragmentHead::Dml { .. } => "Dml".to_string(),
         FragmentHead::Cdc(capture) => format!("Capture  [marks table {}]", capture.marks),
         FragmentHead::DynamicFilter(filter) => {
             let edges: Vec<String> = filter.edges().iter().map(ToString::to_string).collect();
-            format!("DynamicFilter of edges {}  [state table {}]", edges.join(" and "), filter.state)
+            format!(
+                "DynamicFilter of edges {}  [state table {}]",
+                edges.join(" and "),
+                filter.state
+            )
         }
         FragmentHead::TemporalJoin(join) => {
-            let state = join.emitted.as_ref().map_or(String::new(), |(_, table)| format!("  [state table {table}]"));
-            format!("TemporalJoin of edge {} with {}{state}", join.edges[0], relation_name(catalog, join.upstream))
+            let state = join
+                .emitted
+                .as_ref()
+                .map_or(String::new(), |(_, table)| format!("  [state table {table}]"));
+            format!(
+                "TemporalJoin of edge {} with {}{state}",
+                join.edges[0],
+                relation_name(catalog, join.upstream)
+            )
         }
         FragmentHead::IndexJoin(join) => {
-            let shared = join.shared_table().and_then(|table| catalog.table(table)).map(|table| relation_name(catalog, table.job.into()));
-            let state: String = head.tables().iter().map(|table| format!("  [state table {table}]")).collect();
+            let shared = join
+                .shared_table()
+                .and_then(|table| catalog.table(table))
+                .map(|table| relation_name(catalog, table.job.into()));
+            let state: String =
+                head.tables().iter().map(|table| format!("  [state table {table}]")).collect();
             format!(
                 "IndexJoin of edge {} with {}{state}",
                 join.edges[0],
@@ -334,7 +456,10 @@ fn head(head: &FragmentHead, catalog: &Catalog) -> String {
         }
         FragmentHead::Receive { edges } if edges.is_empty() => "Receive nothing".to_string(),
         FragmentHead::Receive { edges } => {
-            format!("Receive edges {}", edges.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+            format!(
+                "Receive edges {}",
+                edges.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+            )
         }
         FragmentHead::Join(join) => format!(
             "HashJoin of edges {} and {}  [state tables {}, {}]",
@@ -342,10 +467,18 @@ fn head(head: &FragmentHead, catalog: &Catalog) -> String {
         ),
         FragmentHead::Recursion(recursion) => {
             let edges: Vec<String> = recursion.edges().iter().map(ToString::to_string).collect();
-            format!("Recursion of edges {}, {} steps  [rows table {}]", edges.join(", "), recursion.steps.len(), recursion.state)
+            format!(
+                "Recursion of edges {}, {} steps  [rows table {}]",
+                edges.join(", "),
+                recursion.steps.len(),
+                recursion.state
+            )
         }
         FragmentHead::Backfill { edge, upstream, columns, progress, .. } => {
-            format!("Backfill {} over edge {edge}, columns {columns:?}  [progress table {progress}]", relation_name(catalog, *upstream))
+            format!(
+                "Backfill {} over edge {edge}, columns {columns:?}  [progress table {progress}]",
+                relation_name(catalog, *upstream)
+            )
         }
     }
 }

@@ -22,11 +22,17 @@ const GENERATED_CHECKS: u8 = FUNCTION_REVISIONS;
 const FITTED: &str = "ASSIGN(";
 
 fn value_schema(data_type: &DataType) -> Result<DFSchema> {
-    DFSchema::try_from(Schema::new(vec![Field::new("value", data_type.clone(), true)])).map_err(from_datafusion)
+    DFSchema::try_from(Schema::new(vec![Field::new("value", data_type.clone(), true)]))
+        .map_err(from_datafusion)
 }
 
 /// A generated value with the length or precision of its column. It fails for a text that is too long.
-pub(crate) fn fitted(catalog: &Catalog, relation: &Relation, column: &ColumnDef, mut value: Logical) -> Result<Logical> {
+pub(crate) fn fitted(
+    catalog: &Catalog,
+    relation: &Relation,
+    column: &ColumnDef,
+    mut value: Logical,
+) -> Result<Logical> {
     let has_modifier = column.length.is_some()
         || column.interval_fields().is_some()
         || column.declared.as_ref().is_some_and(|declared| declared.modifier().is_some());
@@ -37,49 +43,114 @@ pub(crate) fn fitted(catalog: &Catalog, relation: &Relation, column: &ColumnDef,
     }
     let declared = column.sql_type();
     if let Some(length) = column.length {
-        let (schema, result) = (value_schema(&DataType::Utf8)?, ColumnDef::new("fits", DataType::Boolean));
-        let fits = stored_expr(&format!("length(rtrim(value)) <= {}", length.chars), &schema, &result, &Catalog::default(), true)?;
+        let (schema, result) =
+            (value_schema(&DataType::Utf8)?, ColumnDef::new("fits", DataType::Boolean));
+        let fits = stored_expr(
+            &format!("length(rtrim(value)) <= {}", length.chars),
+            &schema,
+            &result,
+            &Catalog::default(),
+            true,
+        )?;
         let message = format!("value too long for type {}", declared.element());
-        value = internal(CHECKED, vec![value, null(&DataType::Utf8)?, lit(encode_expr(&fits, &schema)?.bytes), lit(message)]);
+        value = internal(
+            CHECKED,
+            vec![
+                value,
+                null(&DataType::Utf8)?,
+                lit(encode_expr(&fits, &schema)?.bytes),
+                lit(message),
+            ],
+        );
     }
-    let cast = stored_expr(&format!("CAST(value AS {declared})"), &value_schema(&column.data_type)?, column, catalog, true)?;
-    let replaced =
-        cast.map_up(|part| Ok(if part.try_as_col().is_some() { Transformed::yes(value.clone()) } else { Transformed::no(part) }));
+    let cast = stored_expr(
+        &format!("CAST(value AS {declared})"),
+        &value_schema(&column.data_type)?,
+        column,
+        catalog,
+        true,
+    )?;
+    let replaced = cast.map_up(|part| {
+        Ok(if part.try_as_col().is_some() {
+            Transformed::yes(value.clone())
+        } else {
+            Transformed::no(part)
+        })
+    });
     Ok(replaced.map_err(from_datafusion)?.data)
 }
 
 /// The same for a plan. A running table that stores the column without its modifier goes on so: its keys must stay the same.
-pub(super) fn planned(catalog: &Catalog, relation: &Relation, column: &ColumnDef, value: &Logical, input: &DFSchema) -> Result<Expr> {
-    let (plain, fitted) = (encode_expr(value, input)?, fitted(catalog, relation, column, value.clone())?);
-    let fragments = catalog.jobs.get(&relation.id.into()).into_iter().flat_map(|job| &job.graph.fragments);
-    let running = fragments.flat_map(|fragment| &fragment.chain).find_map(|node| match &node.kind {
-        OperatorKind::Project { exprs } => exprs.get(node.schema.index_of(&column.name).ok()?),
-        _ => None,
-    });
+pub(super) fn planned(
+    catalog: &Catalog,
+    relation: &Relation,
+    column: &ColumnDef,
+    value: &Logical,
+    input: &DFSchema,
+) -> Result<Expr> {
+    let (plain, fitted) =
+        (encode_expr(value, input)?, fitted(catalog, relation, column, value.clone())?);
+    let fragments =
+        catalog.jobs.get(&relation.id.into()).into_iter().flat_map(|job| &job.graph.fragments);
+    let running =
+        fragments.flat_map(|fragment| &fragment.chain).find_map(|node| match &node.kind {
+            OperatorKind::Project { exprs } => exprs.get(node.schema.index_of(&column.name).ok()?),
+            _ => None,
+        });
     if fitted == *value || running.is_some_and(|expr| !expr.text.starts_with(FITTED)) {
         return Ok(plain);
     }
-    Ok(Expr { text: format!("{FITTED}{} AS {})", plain.text, column.sql_type()), ..encode_expr(&fitted, input)? })
+    Ok(Expr {
+        text: format!("{FITTED}{} AS {})", plain.text, column.sql_type()),
+        ..encode_expr(&fitted, input)?
+    })
 }
 
 /// The generated columns in which a connector's rows cannot have NULL. Its plan has one filter for each.
 pub fn required_generated<'a>(catalog: &Catalog, relation: &'a Relation) -> Vec<&'a ColumnDef> {
-    let is_checked = catalog.codec >= GENERATED_CHECKS && relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed());
-    relation.columns.iter().filter(|column| is_checked && !column.hidden && column.generated.is_some() && column.is_required()).collect()
+    let is_checked = catalog.codec >= GENERATED_CHECKS
+        && relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed());
+    relation
+        .columns
+        .iter()
+        .filter(|column| {
+            is_checked && !column.hidden && column.generated.is_some() && column.is_required()
+        })
+        .collect()
 }
 
 /// The predicates of those filters. Each fails for a NULL, which drops the row with an error record.
-pub(super) fn null_checks(catalog: &Catalog, relation: &Relation, rows: &Schema) -> Result<Vec<Expr>> {
+pub(super) fn null_checks(
+    catalog: &Catalog,
+    relation: &Relation,
+    rows: &Schema,
+) -> Result<Vec<Expr>> {
     let check = |column: &ColumnDef| {
-        let message = format!("null value in column \"{}\" violates not-null constraint", column.name);
-        let value = internal(CHECKED, vec![ident(&column.name), null(&column.data_type)?, lit(Vec::<u8>::new()), lit(message)]);
+        let message =
+            format!("null value in column \"{}\" violates not-null constraint", column.name);
+        let value = internal(
+            CHECKED,
+            vec![
+                ident(&column.name),
+                null(&column.data_type)?,
+                lit(Vec::<u8>::new()),
+                lit(message),
+            ],
+        );
         let schema = DFSchema::try_from(rows.clone()).map_err(from_datafusion)?;
-        Ok(Expr { text: format!("{} IS NOT NULL", column.name), ..encode_expr(&value.is_not_null(), &schema)? })
+        Ok(Expr {
+            text: format!("{} IS NOT NULL", column.name),
+            ..encode_expr(&value.is_not_null(), &schema)?
+        })
     };
     required_generated(catalog, relation).into_iter().map(check).collect()
 }
 
 /// The rows that pass [`null_checks`].
-pub(super) fn without_nulls(catalog: &Catalog, relation: &Relation, rows: StreamPlan) -> Result<StreamPlan> {
+pub(super) fn without_nulls(
+    catalog: &Catalog,
+    relation: &Relation,
+    rows: StreamPlan,
+) -> Result<StreamPlan> {
     Ok(null_checks(catalog, relation, &rows.arrow_schema())?.into_iter().fold(rows, filter_plan))
 }

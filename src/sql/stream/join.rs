@@ -12,7 +12,9 @@ use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, NullEquality};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{Expr as Logical, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, lit};
+use datafusion::logical_expr::{
+    Expr as Logical, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, lit,
+};
 use eddyline_expr::encode::{column_name, encode_positional};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::WalkTree;
@@ -31,10 +33,20 @@ pub(crate) struct KeyedInput {
 impl StreamPlanner<'_> {
     pub(super) fn join(&mut self, join: &Join, need_key: bool) -> Result<StreamPlan> {
         if join.join_type == JoinType::Inner && join.filter.as_ref().is_some_and(has_now) {
-            let (timed, plain): (Vec<_>, Vec<_>) = join.filter.clone().into_iter().flat_map(split_conjunction_owned).partition(has_now);
-            let filter = conjunction(plain).map(eddyline_expr::guard::guarded).transpose().map_err(from_datafusion)?;
+            let (timed, plain): (Vec<_>, Vec<_>) = join
+                .filter
+                .clone()
+                .into_iter()
+                .flat_map(split_conjunction_owned)
+                .partition(has_now);
+            let filter = conjunction(plain)
+                .map(eddyline_expr::guard::guarded)
+                .transpose()
+                .map_err(from_datafusion)?;
             let joined = self.join(&Join { filter, ..join.clone() }, true)?;
-            return timed.iter().try_fold(joined, |input, condition| clock_filter(input, &join.schema, condition, None));
+            return timed.iter().try_fold(joined, |input, condition| {
+                clock_filter(input, &join.schema, condition, None)
+            });
         }
         if let Some(temporal) = self.temporal_join(join, need_key)? {
             return Ok(temporal);
@@ -43,8 +55,12 @@ impl StreamPlanner<'_> {
         let is_nothing = |p: &LogicalPlan| matches!(p, LogicalPlan::EmptyRelation(e) if e.produce_one_row && e.schema.fields().is_empty());
         if join.on.is_empty() && join.filter.is_none() {
             match join.join_type {
-                JoinType::Inner | JoinType::Left if is_nothing(&join.right) => return self.lower(&join.left, need_key),
-                JoinType::Inner | JoinType::Right if is_nothing(&join.left) => return self.lower(&join.right, need_key),
+                JoinType::Inner | JoinType::Left if is_nothing(&join.right) => {
+                    return self.lower(&join.left, need_key);
+                }
+                JoinType::Inner | JoinType::Right if is_nothing(&join.left) => {
+                    return self.lower(&join.right, need_key);
+                }
                 _ => {}
             }
         }
@@ -73,7 +89,10 @@ impl StreamPlanner<'_> {
         }
         let (mut left_exprs, mut right_exprs) = (Vec::new(), Vec::new());
         for (l, r) in pairs {
-            let (lt, rt) = (l.get_type(ls).map_err(from_datafusion)?, r.get_type(rs).map_err(from_datafusion)?);
+            let (lt, rt) = (
+                l.get_type(ls).map_err(from_datafusion)?,
+                r.get_type(rs).map_err(from_datafusion)?,
+            );
             let (l, r) = same_type(l, &lt, r, &rt)?;
             left_exprs.push(l);
             right_exprs.push(r);
@@ -88,7 +107,8 @@ impl StreamPlanner<'_> {
             None => None,
             Some(filter) => Some(residual(filter, join, left.visible, width)?),
         };
-        let mut output: Vec<usize> = (0..left.visible).chain(width..width + right.visible).collect();
+        let mut output: Vec<usize> =
+            (0..left.visible).chain(width..width + right.visible).collect();
         let key = joined_key(kind, &left, &right);
         if need_key && let Some(key) = &key {
             let missing: Vec<usize> = key.iter().filter(|k| !output.contains(k)).copied().collect();
@@ -97,16 +117,22 @@ impl StreamPlanner<'_> {
         let mut schema = Vec::new();
         for (position, column) in output.iter().enumerate() {
             let (field, padded) = match column.checked_sub(width) {
-                None => (&left.plan.schema[*column], matches!(kind, JoinKind::Right | JoinKind::Full)),
+                None => {
+                    (&left.plan.schema[*column], matches!(kind, JoinKind::Right | JoinKind::Full))
+                }
                 Some(c) => (&right.plan.schema[c], matches!(kind, JoinKind::Left | JoinKind::Full)),
             };
             let name = join.schema.fields().get(position).map_or(field.name(), |f| f.name());
             schema.push(field.clone().with_name(name).with_nullable(field.is_nullable() || padded));
         }
         let null_equal = join.null_equality == NullEquality::NullEqualsNull;
-        let plan = self.over_index(join_plan(left, right, kind, null_equal, residual, output, schema, key), self.dominant_side(join));
+        let plan = self.over_index(
+            join_plan(left, right, kind, null_equal, residual, output, schema, key),
+            self.dominant_side(join),
+        );
         for (side, input) in [&join.left, &join.right].into_iter().enumerate() {
-            if !matches!(&plan.op, StreamOp::IndexJoin(op) if op.current_side == side || op.streamed.is_some()) {
+            if !matches!(&plan.op, StreamOp::IndexJoin(op) if op.current_side == side || op.streamed.is_some())
+            {
                 self.count_state(input);
             }
         }
@@ -120,10 +146,17 @@ impl StreamPlanner<'_> {
         self.count_state(&join.left);
         self.count_state(&join.right);
         let width = left.plan.schema.len();
-        let residual = join.filter.as_ref().map(|f| residual(f, join, left.visible, width)).transpose()?;
+        let residual =
+            join.filter.as_ref().map(|f| residual(f, join, left.visible, width)).transpose()?;
         if residual.is_none() {
             let keys = right.keys.len();
-            let distinct = agg_plan(right.plan.select(right.keys), keys, &[], &AggStrategy::Hash(Vec::new()), Vec::new());
+            let distinct = agg_plan(
+                right.plan.select(right.keys),
+                keys,
+                &[],
+                &AggStrategy::Hash(Vec::new()),
+                Vec::new(),
+            );
             right = KeyedInput { plan: distinct, keys: (0..keys).collect(), visible: 0 };
         }
         let mut output: Vec<usize> = (0..left.visible).collect();
@@ -141,7 +174,8 @@ impl StreamPlanner<'_> {
         }
         let null_equal = join.null_equality == NullEquality::NullEqualsNull;
         // With distinct keys a row matches once at most: no need to count.
-        let kind = if kind == JoinKind::LeftSemi && residual.is_none() { JoinKind::Inner } else { kind };
+        let kind =
+            if kind == JoinKind::LeftSemi && residual.is_none() { JoinKind::Inner } else { kind };
         Ok(join_plan(left, right, kind, null_equal, residual, output, schema, key))
     }
 }
@@ -162,8 +196,11 @@ fn one_sided_conditions_below(join: &Join, kind: JoinKind) -> Result<Join> {
             both.push(condition);
         }
     }
-    let filtered = |plan: &Arc<LogicalPlan>, conditions: Vec<Logical>| match conjunction(conditions) {
-        Some(predicate) => LogicalPlanBuilder::from(plan.clone()).filter(predicate)?.build().map(Arc::new),
+    let filtered = |plan: &Arc<LogicalPlan>, conditions: Vec<Logical>| match conjunction(conditions)
+    {
+        Some(predicate) => {
+            LogicalPlanBuilder::from(plan.clone()).filter(predicate)?.build().map(Arc::new)
+        }
         None => Ok(plan.clone()),
     };
     join.left = filtered(&join.left, outer).map_err(from_datafusion)?;
@@ -173,13 +210,20 @@ fn one_sided_conditions_below(join: &Join, kind: JoinKind) -> Result<Join> {
 }
 
 /// Casts both sides of an equality to one type, so that equal values hash to the same shard.
-pub(crate) fn same_type(l: Logical, lt: &DataType, r: Logical, rt: &DataType) -> Result<(Logical, Logical)> {
+pub(crate) fn same_type(
+    l: Logical,
+    lt: &DataType,
+    r: Logical,
+    rt: &DataType,
+) -> Result<(Logical, Logical)> {
     if lt == rt {
         return Ok((l, r));
     }
     let common = datafusion::logical_expr::type_coercion::binary::comparison_coercion(lt, rt)
         .ok_or_else(|| Error::internal(format!("a join compares {lt} with {rt}")))?;
-    let cast = |e: Logical, t: &DataType| if *t == common { e } else { datafusion::logical_expr::cast(e, common.clone()) };
+    let cast = |e: Logical, t: &DataType| {
+        if *t == common { e } else { datafusion::logical_expr::cast(e, common.clone()) }
+    };
     Ok((cast(l, lt), cast(r, rt)))
 }
 
@@ -190,7 +234,8 @@ pub(crate) fn side(plan: StreamPlan, schema: &DFSchema, keys: &[Logical]) -> Res
     if let Some(keys) = plain.iter().copied().collect::<Option<Vec<usize>>>() {
         return Ok(KeyedInput { plan, keys, visible });
     }
-    let mut exprs: Vec<Expr> = plan.schema.iter().enumerate().map(|(i, f)| column_expr(i, f)).collect::<Result<_>>()?;
+    let mut exprs: Vec<Expr> =
+        plan.schema.iter().enumerate().map(|(i, f)| column_expr(i, f)).collect::<Result<_>>()?;
     let mut columns: Vec<Option<usize>> = (0..plan.schema.len()).map(Some).collect();
     let mut fields = plan.schema.clone();
     let mut positions = Vec::new();
@@ -206,7 +251,11 @@ pub(crate) fn side(plan: StreamPlan, schema: &DFSchema, keys: &[Logical]) -> Res
             }
         }
     }
-    Ok(KeyedInput { plan: project_plan(plan, exprs, columns, fields, false)?, keys: positions, visible })
+    Ok(KeyedInput {
+        plan: project_plan(plan, exprs, columns, fields, false)?,
+        keys: positions,
+        visible,
+    })
 }
 
 /// A key of the output, as positions in left columns followed by right columns.
@@ -217,7 +266,8 @@ fn joined_key(kind: JoinKind, left: &KeyedInput, right: &KeyedInput) -> Option<V
     let right_unique = rk.iter().all(|k| right.keys.contains(k));
     let left_unique = lk.iter().all(|k| left.keys.contains(k));
     // A row whose key is NULL throughout looks like a missing one: both sides may have such a row without a match.
-    let may_be_null = |side: &KeyedInput, key: &[usize]| key.iter().all(|k| side.plan.schema[*k].is_nullable());
+    let may_be_null =
+        |side: &KeyedInput, key: &[usize]| key.iter().all(|k| side.plan.schema[*k].is_nullable());
     if kind == JoinKind::Full && may_be_null(left, lk) && may_be_null(right, rk) {
         return None;
     }
@@ -239,8 +289,11 @@ fn residual(filter: &Logical, join: &Join, visible: usize, width: usize) -> Resu
         .map_up(|e| match e {
             Logical::Column(c) => {
                 let position = schema.index_of_column(&c)?;
-                let position = if position < visible { position } else { position - visible + width };
-                Ok(Transformed::yes(Logical::Column(Column::new_unqualified(column_name(position)))))
+                let position =
+                    if position < visible { position } else { position - visible + width };
+                Ok(Transformed::yes(Logical::Column(Column::new_unqualified(column_name(
+                    position,
+                )))))
             }
             other => Ok(Transformed::no(other)),
         })
@@ -267,12 +320,17 @@ fn join_plan(
     key: Option<Vec<usize>>,
 ) -> StreamPlan {
     let width = left.plan.schema.len();
-    let single = left.plan.dist == RowDistribution::Single && right.plan.dist == RowDistribution::Single;
-    let find = |wanted: &[usize]| wanted.iter().map(|w| output.iter().position(|c| c == w)).collect::<Option<Vec<_>>>();
+    let single =
+        left.plan.dist == RowDistribution::Single && right.plan.dist == RowDistribution::Single;
+    let find = |wanted: &[usize]| {
+        wanted.iter().map(|w| output.iter().position(|c| c == w)).collect::<Option<Vec<_>>>()
+    };
     let right_columns: Vec<usize> = right.keys.iter().map(|k| k + width).collect();
     // Padded rows have NULL keys and are distributed by the other side's key.
-    let by_left = if !matches!(kind, JoinKind::Right | JoinKind::Full) { find(&left.keys) } else { None };
-    let by_right = if matches!(kind, JoinKind::Inner | JoinKind::Right) { find(&right_columns) } else { None };
+    let by_left =
+        if !matches!(kind, JoinKind::Right | JoinKind::Full) { find(&left.keys) } else { None };
+    let by_right =
+        if matches!(kind, JoinKind::Inner | JoinKind::Right) { find(&right_columns) } else { None };
     let dist = match (single, by_left.or(by_right)) {
         (true, _) => RowDistribution::Single,
         (false, Some(hash)) => RowDistribution::Hash(hash),
@@ -280,9 +338,18 @@ fn join_plan(
     };
     let append_only = kind == JoinKind::Inner && left.plan.append_only && right.plan.append_only;
     let key = key.and_then(|k| find(&k));
-    let spread = |side: StreamPlan, keys: &[usize]| side.exchange(if single { Vec::new() } else { keys.to_vec() });
+    let spread = |side: StreamPlan, keys: &[usize]| {
+        side.exchange(if single { Vec::new() } else { keys.to_vec() })
+    };
     let inputs = vec![spread(left.plan, &left.keys), spread(right.plan, &right.keys)];
-    let op = HashJoinOp { kind, left_keys: left.keys, right_keys: right.keys, null_equal, residual, output };
+    let op = HashJoinOp {
+        kind,
+        left_keys: left.keys,
+        right_keys: right.keys,
+        null_equal,
+        residual,
+        output,
+    };
     StreamPlan { op: StreamOp::Join(Box::new(op)), inputs, schema, key, append_only, dist }
 }
 
@@ -299,8 +366,12 @@ impl StreamOpDescription for super::plan::HashJoinOp {
         };
         let (left, right) = (&plan.inputs[0], &plan.inputs[1]);
         let op = if self.null_equal { "IS NOT DISTINCT FROM" } else { "=" };
-        let keys: Vec<String> =
-            self.left_keys.iter().zip(&self.right_keys).map(|(l, r)| format!("{} {op} {}", name(left, *l), name(right, *r))).collect();
+        let keys: Vec<String> = self
+            .left_keys
+            .iter()
+            .zip(&self.right_keys)
+            .map(|(l, r)| format!("{} {op} {}", name(left, *l), name(right, *r)))
+            .collect();
         let residual = self.residual.as_ref().map_or(String::new(), |r| format!(" and {}", r.text));
         let output: Vec<String> = (0..plan.schema.len()).map(|c| name(plan, c)).collect();
         format!("HashJoin {kind} on {}{residual} -> {}", keys.join(" and "), output.join(", "))

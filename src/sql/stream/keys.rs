@@ -9,7 +9,12 @@ use eddyline_types::sql_types::NUMERIC;
 
 /// The leading key columns by which rows can be distributed, so that equal keys meet on one shard.
 pub(crate) fn distribution(columns: &[ColumnDef], key: &[usize]) -> Vec<usize> {
-    key.iter().copied().take_while(|at| !columns[*at].has_canonical_keys || hashes_by_value(&columns[*at].data_type)).collect()
+    key.iter()
+        .copied()
+        .take_while(|at| {
+            !columns[*at].has_canonical_keys || hashes_by_value(&columns[*at].data_type)
+        })
+        .collect()
 }
 
 /// How many columns of its key a table without DISTRIBUTED BY is distributed by. One keeps the rows of a key prefix together, and all of them rule out skew.
@@ -17,20 +22,31 @@ pub(crate) fn distribution(columns: &[ColumnDef], key: &[usize]) -> Vec<usize> {
 /// A table that is altered or replaced keeps its distribution, on which its dependents rely.
 pub(super) fn distributed_columns(catalog: &Catalog, table: &Relation) -> usize {
     let namesake = || {
-        catalog.find_any(&table.schema_name, &table.name).filter(|old| old.kind == RelationKind::Table && old.key.len() == table.key.len())
+        catalog
+            .find_any(&table.schema_name, &table.name)
+            .filter(|old| old.kind == RelationKind::Table && old.key.len() == table.key.len())
     };
     // Statements and captured changes arrive through one shard anyway.
-    let has_parallel_ingestion = table.cdc_source().is_none() && (table.spec.is_some() || table.time != Default::default());
-    match catalog.relations.get(&table.id).or_else(namesake).and_then(|old| catalog.rows_table(old)) {
+    let has_parallel_ingestion =
+        table.cdc_source().is_none() && (table.spec.is_some() || table.time != Default::default());
+    match catalog.relations.get(&table.id).or_else(namesake).and_then(|old| catalog.rows_table(old))
+    {
         Some(stored) => stored.distribution.max(1),
-        None if has_parallel_ingestion || catalog.codec < codec::PREFIX_DISTRIBUTION => table.key.len(),
+        None if has_parallel_ingestion || catalog.codec < codec::PREFIX_DISTRIBUTION => {
+            table.key.len()
+        }
         None => 1,
     }
 }
 
 /// Gives the key of a job's table the equality that its columns ask for.
 pub(super) fn set_equality(graph: &mut FragmentGraph, columns: &[ColumnDef]) {
-    for key in graph.tables.iter_mut().filter(|table| table.id == MAIN_TABLE).flat_map(|table| &mut table.key) {
+    for key in graph
+        .tables
+        .iter_mut()
+        .filter(|table| table.id == MAIN_TABLE)
+        .flat_map(|table| &mut table.key)
+    {
         key.is_canonical = columns[key.column].has_canonical_keys;
     }
 }
@@ -39,9 +55,11 @@ pub(super) fn set_equality(graph: &mut FragmentGraph, columns: &[ColumnDef]) {
 fn tells_scales_apart(plan: &StreamPlan) -> bool {
     match &plan.op {
         StreamOp::Recursion { .. } => true,
-        StreamOp::Backfill { relation, .. } => {
-            relation.key.iter().map(|at| &relation.columns[*at]).any(|of| of.data_type == NUMERIC && !of.has_canonical_keys)
-        }
+        StreamOp::Backfill { relation, .. } => relation
+            .key
+            .iter()
+            .map(|at| &relation.columns[*at])
+            .any(|of| of.data_type == NUMERIC && !of.has_canonical_keys),
         _ => plan.inputs.iter().any(tells_scales_apart),
     }
 }
@@ -51,7 +69,9 @@ impl PlannedJob {
     pub(super) fn with_canonical_numbers(mut self) -> Self {
         let is_unique = !tells_scales_apart(&self.tree);
         for (at, column) in self.columns.iter_mut().enumerate() {
-            column.has_canonical_keys = column.data_type == NUMERIC && !self.key.is_empty() && (is_unique || !self.key.contains(&at));
+            column.has_canonical_keys = column.data_type == NUMERIC
+                && !self.key.is_empty()
+                && (is_unique || !self.key.contains(&at));
         }
         set_equality(&mut self.graph, &self.columns);
         self

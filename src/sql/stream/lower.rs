@@ -16,7 +16,9 @@ use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::datasource::cte_worktable::CteWorkTable;
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{self, Expr as Logical, Filter, LogicalPlan, Projection, TableScan, Volatility};
+use datafusion::logical_expr::{
+    self, Expr as Logical, Filter, LogicalPlan, Projection, TableScan, Volatility,
+};
 use eddyline_expr::bound::RelationSource;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::guard::guarded;
@@ -58,20 +60,32 @@ impl StreamPlanner<'_> {
         match plan {
             LogicalPlan::TableScan(scan) => self.scan(scan, need_key),
             LogicalPlan::SubqueryAlias(alias) => self.lower(&alias.input, need_key),
-            LogicalPlan::Filter(filter) if matches!(filter.predicate, Logical::Literal(ScalarValue::Boolean(Some(true)), _)) => {
+            LogicalPlan::Filter(filter)
+                if matches!(
+                    filter.predicate,
+                    Logical::Literal(ScalarValue::Boolean(Some(true)), _)
+                ) =>
+            {
                 self.lower(&filter.input, need_key)
             }
             LogicalPlan::Filter(filter) if has_now(&filter.predicate) => {
                 // Conditions without `now()` may be the limit of a top-N.
-                let (timed, plain): (Vec<_>, Vec<_>) = split_conjunction_owned(filter.predicate.clone()).into_iter().partition(has_now);
+                let (timed, plain): (Vec<_>, Vec<_>) =
+                    split_conjunction_owned(filter.predicate.clone())
+                        .into_iter()
+                        .partition(has_now);
                 let below = match conjunction(plain) {
                     Some(plain) => LogicalPlan::Filter(
-                        guarded(plain).and_then(|plain| Filter::try_new(plain, filter.input.clone())).map_err(from_datafusion)?,
+                        guarded(plain)
+                            .and_then(|plain| Filter::try_new(plain, filter.input.clone()))
+                            .map_err(from_datafusion)?,
                     ),
                     None => filter.input.as_ref().clone(),
                 };
                 timed.iter().try_fold(self.lower(&below, true)?, |input, condition| {
-                    match arrival_condition(&input, filter.input.schema(), condition).filter(|_| self.closes) {
+                    match arrival_condition(&input, filter.input.schema(), condition)
+                        .filter(|_| self.closes)
+                    {
                         Some(predicate) => Ok(filter_plan(input, predicate)),
                         None => clock_filter(input, filter.input.schema(), condition, None),
                     }
@@ -87,29 +101,54 @@ impl StreamPlanner<'_> {
                 Ok(filter_plan(input, predicate))
             }
             LogicalPlan::Projection(projection) => self.project(projection, need_key),
-            LogicalPlan::Aggregate(aggregate) => self.aggregate(aggregate).and_then(|plan| self.closed(plan)),
+            LogicalPlan::Aggregate(aggregate) => {
+                self.aggregate(aggregate).and_then(|plan| self.closed(plan))
+            }
             LogicalPlan::Join(join) => self.join(join, need_key).and_then(|plan| self.closed(plan)),
             LogicalPlan::RecursiveQuery(query) => self.recursion(query),
             LogicalPlan::Union(union) => {
                 let width = union.schema.fields().len();
-                let inputs =
-                    union.inputs.iter().map(|i| Ok(self.lower(i, false)?.select((0..width).collect()))).collect::<Result<Vec<_>>>()?;
+                let inputs = union
+                    .inputs
+                    .iter()
+                    .map(|i| Ok(self.lower(i, false)?.select((0..width).collect())))
+                    .collect::<Result<Vec<_>>>()?;
                 let schema = union.schema.fields().iter().map(|f| f.as_ref().clone()).collect();
                 let append_only = inputs.iter().all(|i| i.append_only);
-                Ok(StreamPlan { op: StreamOp::Union, inputs, schema, key: None, append_only, dist: RowDistribution::Any })
+                Ok(StreamPlan {
+                    op: StreamOp::Union,
+                    inputs,
+                    schema,
+                    key: None,
+                    append_only,
+                    dist: RowDistribution::Any,
+                })
             }
             LogicalPlan::EmptyRelation(e) if e.produce_one_row => Ok(one_row()),
-            LogicalPlan::EmptyRelation(e) => Ok(nothing(e.schema.fields().iter().map(|f| f.as_ref().clone()).collect())),
+            LogicalPlan::EmptyRelation(e) => {
+                Ok(nothing(e.schema.fields().iter().map(|f| f.as_ref().clone()).collect()))
+            }
             LogicalPlan::Values(values) => constant_rows(values),
             LogicalPlan::Unnest(unnest) => self.unnest(unnest, need_key),
-            LogicalPlan::Limit(limit) => self.limit(limit, need_key).and_then(|plan| self.closed(plan)),
+            LogicalPlan::Limit(limit) => {
+                self.limit(limit, need_key).and_then(|plan| self.closed(plan))
+            }
             // Every new row changes its whole session, so closing is left to the downstream operator, which has fewer rows.
-            LogicalPlan::Window(window) if window.window_expr.iter().any(|call| session_of(&call.clone().unalias()).is_some()) => {
+            LogicalPlan::Window(window)
+                if window
+                    .window_expr
+                    .iter()
+                    .any(|call| session_of(&call.clone().unalias()).is_some()) =>
+            {
                 self.window(window, need_key)
             }
-            LogicalPlan::Window(window) => self.window(window, need_key).and_then(|plan| self.closed(plan)),
+            LogicalPlan::Window(window) => {
+                self.window(window, need_key).and_then(|plan| self.closed(plan))
+            }
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => {
-                self.notices.push("ORDER BY in a view has no effect: order the SELECT that reads it".to_string());
+                self.notices.push(
+                    "ORDER BY in a view has no effect: order the SELECT that reads it".to_string(),
+                );
                 self.lower(&sort.input, need_key)
             }
             other => Err(refuse(other)),
@@ -129,7 +168,9 @@ impl StreamPlanner<'_> {
             .catalog
             .relations
             .get(&source.relation)
-            .ok_or_else(|| Error::internal(format!("relation {} is not in the catalog", source.relation)))?
+            .ok_or_else(|| {
+                Error::internal(format!("relation {} is not in the catalog", source.relation))
+            })?
             .clone();
         if source.is_lookup {
             return Err(temporal::misplaced());
@@ -137,50 +178,79 @@ impl StreamPlanner<'_> {
         if !scan.filters.is_empty() || scan.fetch.is_some() {
             return Err(Error::internal("a scan took a filter"));
         }
-        let wanted: Vec<usize> = scan.projection.clone().unwrap_or_else(|| (0..relation.columns.len()).collect());
+        let wanted: Vec<usize> =
+            scan.projection.clone().unwrap_or_else(|| (0..relation.columns.len()).collect());
         if relation.kind == RelationKind::Source {
             let all: Vec<usize> = (0..relation.columns.len()).collect();
-            let source = with_watermarks(source_plan(self.catalog, &relation, need_key)?, &relation, &all, &mut self.origins);
+            let source = with_watermarks(
+                source_plan(self.catalog, &relation, need_key)?,
+                &relation,
+                &all,
+                &mut self.origins,
+            );
             let source = without_nulls(self.catalog, &relation, source)?;
             let mut columns = wanted;
             columns.extend(source.key.iter().flatten().copied());
             return Ok(source.select(columns));
         }
         let table = self.catalog.rows_table(&relation);
-        let table = table.ok_or_else(|| Error::internal(format!("relation {} has no table", relation.name)))?;
-        let mut columns = if source.is_history { (0..relation.columns.len()).collect() } else { wanted };
+        let table = table
+            .ok_or_else(|| Error::internal(format!("relation {} has no table", relation.name)))?;
+        let mut columns =
+            if source.is_history { (0..relation.columns.len()).collect() } else { wanted };
         let has_key = !relation.key.is_empty() || table.key.is_empty();
         if need_key && has_key {
-            let missing: Vec<usize> = relation.key.iter().filter(|k| !columns.contains(k)).copied().collect();
+            let missing: Vec<usize> =
+                relation.key.iter().filter(|k| !columns.contains(k)).copied().collect();
             columns.extend(missing);
         }
-        let find = |wanted: &[usize]| wanted.iter().map(|w| columns.iter().position(|c| c == w)).collect::<Option<Vec<_>>>();
+        let find = |wanted: &[usize]| {
+            wanted.iter().map(|w| columns.iter().position(|c| c == w)).collect::<Option<Vec<_>>>()
+        };
         let key = if has_key { find(&relation.key) } else { None };
         let dist = match table.distribution {
             0 => RowDistribution::Single,
-            n => find(&table.key_columns()[..n]).map_or(RowDistribution::Any, RowDistribution::Hash),
+            n => {
+                find(&table.key_columns()[..n]).map_or(RowDistribution::Any, RowDistribution::Hash)
+            }
         };
-        let schema: Vec<Field> =
-            columns.iter().map(|c| &relation.columns[*c]).map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
+        let schema: Vec<Field> = columns
+            .iter()
+            .map(|c| &relation.columns[*c])
+            .map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable))
+            .collect();
         let append_only = relation.append_only;
         let op = StreamOp::Backfill { relation: relation.clone(), columns: columns.clone() };
         let rows = StreamPlan { op, inputs: Vec::new(), schema, key, append_only, dist };
         if source.is_history {
-            return super::models::history(rows, scan.projection.clone().unwrap_or_else(|| (0..source.schema.fields().len()).collect()));
+            return super::models::history(
+                rows,
+                scan.projection
+                    .clone()
+                    .unwrap_or_else(|| (0..source.schema.fields().len()).collect()),
+            );
         }
         Ok(with_watermarks(rows, &relation, &columns, &mut self.origins))
     }
 
     fn project(&mut self, projection: &Projection, need_key: bool) -> Result<StreamPlan> {
-        let reads_only = |schema: &DFSchema| projection.expr.iter().flat_map(|e| e.column_refs()).all(|c| schema.has_column(c));
+        let reads_only = |schema: &DFSchema| {
+            projection.expr.iter().flat_map(|e| e.column_refs()).all(|c| schema.has_column(c))
+        };
         let filtered = match projection.input.as_ref() {
-            LogicalPlan::Join(join) if reads_only(join.left.schema()) => self.subquery_filter(join)?,
+            LogicalPlan::Join(join) if reads_only(join.left.schema()) => {
+                self.subquery_filter(join)?
+            }
             _ => None,
         };
         let mut input = filtered.map_or_else(|| self.lower(&projection.input, need_key), Ok)?;
         let schema = projection.input.schema();
-        let read: Vec<usize> =
-            projection.expr.iter().flat_map(|e| e.column_refs()).filter_map(|c| schema.index_of_column(c).ok()).collect();
+        let read: Vec<usize> = projection
+            .expr
+            .iter()
+            .flat_map(|e| e.column_refs())
+            .filter_map(|c| schema.index_of_column(c).ok())
+            .collect();
         without_rank(&mut input, |column| read.contains(&column));
         let (mut logical, mut schema) = (projection.expr.clone(), schema.as_ref().clone());
         if logical.iter().any(|e| e.has(|part| embeddings::as_call(part).is_some())) {
@@ -196,18 +266,24 @@ impl StreamPlanner<'_> {
 impl StreamPlanner<'_> {
     /// Elements of lists. The number of an element tells its row from those of the other elements.
     fn unnest(&mut self, unnest: &logical_expr::Unnest, need_key: bool) -> Result<StreamPlan> {
-        if !unnest.struct_type_columns.is_empty() || unnest.list_type_columns.iter().any(|(_, list)| list.depth != 1) {
+        if !unnest.struct_type_columns.is_empty()
+            || unnest.list_type_columns.iter().any(|(_, list)| list.depth != 1)
+        {
             return Err(refused("unnest() of nested lists", "Unnest one level after the other."));
         }
         let input = self.lower(&unnest.input, need_key)?;
         let is_list = |column: &usize| unnest.list_type_columns.iter().any(|(c, _)| c == column);
-        let mut columns: Vec<(usize, bool)> = unnest.dependency_indices.iter().map(|c| (*c, is_list(c))).collect();
-        let mut schema: Vec<Field> = unnest.schema.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect();
+        let mut columns: Vec<(usize, bool)> =
+            unnest.dependency_indices.iter().map(|c| (*c, is_list(c))).collect();
+        let mut schema: Vec<Field> =
+            unnest.schema.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect();
         let mut key = None;
         if need_key && let Some(below) = &input.key {
             let mut found = Vec::new();
             for column in below {
-                found.push(columns.iter().position(|c| *c == (*column, false)).unwrap_or(columns.len()));
+                found.push(
+                    columns.iter().position(|c| *c == (*column, false)).unwrap_or(columns.len()),
+                );
                 if found.last() == Some(&columns.len()) {
                     columns.push((*column, false));
                     schema.push(input.schema[*column].clone());
@@ -221,12 +297,21 @@ impl StreamPlanner<'_> {
             RowDistribution::Single => RowDistribution::Single,
             RowDistribution::Hash(hash) => {
                 let places = hash.iter().map(|h| columns.iter().position(|c| *c == (*h, false)));
-                places.collect::<Option<Vec<_>>>().map_or(RowDistribution::Any, RowDistribution::Hash)
+                places
+                    .collect::<Option<Vec<_>>>()
+                    .map_or(RowDistribution::Any, RowDistribution::Hash)
             }
             RowDistribution::Any => RowDistribution::Any,
         };
         let op = StreamOp::Unnest(UnnestNode { columns, numbered: key.is_some() });
-        Ok(StreamPlan { op, schema, key, append_only: input.append_only, dist, inputs: vec![input] })
+        Ok(StreamPlan {
+            op,
+            schema,
+            key,
+            append_only: input.append_only,
+            dist,
+            inputs: vec![input],
+        })
     }
 }
 
@@ -243,23 +328,49 @@ fn nothing(schema: Vec<Field>) -> StreamPlan {
 
 /// The result of the recursion that a recursive term reads.
 fn recursive(scan: &TableScan) -> StreamPlan {
-    let schema: Vec<Field> = scan.source.schema().fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect();
+    let schema: Vec<Field> = scan
+        .source
+        .schema()
+        .fields()
+        .iter()
+        .map(|f| f.as_ref().clone().with_nullable(true))
+        .collect();
     let columns = scan.projection.clone().unwrap_or_else(|| (0..schema.len()).collect());
     let op = StreamOp::Recursive { name: scan.table_name.table().to_string() };
-    StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: false, dist: RowDistribution::Single }.select(columns)
+    StreamPlan {
+        op,
+        inputs: Vec::new(),
+        schema,
+        key: None,
+        append_only: false,
+        dist: RowDistribution::Single,
+    }
+    .select(columns)
 }
 
 /// A constant single row, planned as a count over an empty input.
 fn one_row() -> StreamPlan {
-    let count = StreamAggCall { function: AggFunction::Count, argument: None, distinct: false, filter: None };
+    let count = StreamAggCall {
+        function: AggFunction::Count,
+        argument: None,
+        distinct: false,
+        filter: None,
+    };
     let input = nothing(vec![Field::new("_nothing", DataType::Boolean, true)]);
-    agg_plan(input, 0, &[], &AggStrategy::Hash(vec![count]), vec![Field::new("_one", DataType::Int64, false)])
+    agg_plan(
+        input,
+        0,
+        &[],
+        &AggStrategy::Hash(vec![count]),
+        vec![Field::new("_one", DataType::Int64, false)],
+    )
 }
 
 /// The rows of VALUES; their numbers tell them apart.
 fn constant_rows(values: &logical_expr::Values) -> Result<StreamPlan> {
     let empty = DFSchema::empty();
-    let mut schema: Vec<Field> = values.schema.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect();
+    let mut schema: Vec<Field> =
+        values.schema.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect();
     let list = |(number, row): (usize, &Vec<Logical>)| {
         let number = Logical::Literal(ScalarValue::Int64(Some(number as i64)), None);
         row.iter().chain([&number]).map(|e| expression(e, &empty)).collect::<Result<Vec<_>>>()
@@ -308,14 +419,25 @@ pub(crate) fn project_plan(
         selected.schema = fields;
         return Ok(selected);
     }
-    let find = |wanted: &[usize]| wanted.iter().map(|w| plain.iter().position(|p| *p == Some(*w))).collect::<Option<Vec<_>>>();
+    let find = |wanted: &[usize]| {
+        wanted.iter().map(|w| plain.iter().position(|p| *p == Some(*w))).collect::<Option<Vec<_>>>()
+    };
     let key = input.key.as_deref().and_then(find);
     let dist = match &input.dist {
-        RowDistribution::Hash(hash) => find(hash).map_or(RowDistribution::Any, RowDistribution::Hash),
+        RowDistribution::Hash(hash) => {
+            find(hash).map_or(RowDistribution::Any, RowDistribution::Hash)
+        }
         other => other.clone(),
     };
     let append_only = input.append_only;
-    Ok(StreamPlan { op: StreamOp::Project { exprs }, inputs: vec![input], schema: fields, key, append_only, dist })
+    Ok(StreamPlan {
+        op: StreamOp::Project { exprs },
+        inputs: vec![input],
+        schema: fields,
+        key,
+        append_only,
+        dist,
+    })
 }
 
 pub(crate) fn filter_plan(input: StreamPlan, predicate: Expr) -> StreamPlan {
@@ -382,7 +504,8 @@ fn check_except(expr: &Logical, allowed: &str) -> Result<()> {
 
 /// `X in a materialized view is not supported`, with what to write instead.
 pub(crate) fn refused(what: &str, instead: &str) -> Error {
-    Error::unsupported(format!("{what} in a materialized view or sink is not supported")).with_hint(instead)
+    Error::unsupported(format!("{what} in a materialized view or sink is not supported"))
+        .with_hint(instead)
 }
 
 fn refuse(plan: &LogicalPlan) -> Error {

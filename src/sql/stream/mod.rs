@@ -82,8 +82,13 @@ fn lowered(
     estimator: Option<&CardinalityEstimator<'_>>,
     is_cost_based: bool,
 ) -> Result<LoweredQuery> {
-    let is_allowed = binder.context.settings.get("streaming_enable_delta_join").is_none_or(|setting| setting == "on");
-    let logical = optimize::with_join_order(plan.clone(), estimator.filter(|_| is_cost_based)).map_err(|e| binder.failure(e))?;
+    let is_allowed = binder
+        .context
+        .settings
+        .get("streaming_enable_delta_join")
+        .is_none_or(|setting| setting == "on");
+    let logical = optimize::with_join_order(plan.clone(), estimator.filter(|_| is_cost_based))
+        .map_err(|e| binder.failure(e))?;
     let mut notices = Vec::new();
     let mut planner = lower::StreamPlanner {
         catalog: binder.context.catalog,
@@ -91,13 +96,15 @@ fn lowered(
         closes: binder.parsed.tree.emits_on_close(),
         origins: 0,
         lookups: Vec::new(),
-        shares_indexes: is_allowed && binder.context.catalog.codec >= eddyline_protocol::codec::PACKED,
+        shares_indexes: is_allowed
+            && binder.context.catalog.codec >= eddyline_protocol::codec::PACKED,
         is_cost_based,
         estimator,
         state: Some(Default::default()),
         shared: Vec::new(),
     };
-    let lifted = functions::lift::lift_calls(logical.clone(), planner.catalog, planner.closes).map_err(|e| binder.failure(e))?;
+    let lifted = functions::lift::lift_calls(logical.clone(), planner.catalog, planner.closes)
+        .map_err(|e| binder.failure(e))?;
     let mut tree = planner.lower(&lifted, need_key).and_then(|tree| planner.closed(tree))?;
     planner.count_state(&logical);
     time::inputs::group_inputs(&mut tree);
@@ -108,28 +115,47 @@ fn lowered(
 }
 
 /// The cost-based plan of a view, if its readers cannot tell it from the written one.
-fn cheapest(binder: &Binder<'_>, plan: &LogicalPlan, need_key: bool, relation: &Relation) -> Result<LoweredQuery> {
+fn cheapest(
+    binder: &Binder<'_>,
+    plan: &LogicalPlan,
+    need_key: bool,
+    relation: &Relation,
+) -> Result<LoweredQuery> {
     let context = &binder.context;
-    let has_choice =
-        relation.kind == RelationKind::MaterializedView && context.orders_joins() && plan.has(|node| matches!(node, LogicalPlan::Join(_)));
-    let statistics = (has_choice || binder.is_explained.get()).then(|| estimates::InputStatistics::of(plan, context)).flatten();
+    let has_choice = relation.kind == RelationKind::MaterializedView
+        && context.orders_joins()
+        && plan.has(|node| matches!(node, LogicalPlan::Join(_)));
+    let statistics = (has_choice || binder.is_explained.get())
+        .then(|| estimates::InputStatistics::of(plan, context))
+        .flatten();
     let Some(statistics) = statistics else { return lowered(binder, plan, need_key, None, false) };
     statistics.with_estimator(|estimator| {
         let estimator = &estimator.for_view();
         let written = lowered(binder, plan, need_key, Some(estimator), false)?;
-        let visible = |key: &Vec<usize>| key.iter().all(|at| *at < plan.schema().fields().len()).then(|| key.clone());
-        let outline = |query: &LoweredQuery| (query.tree.key.as_ref().map(visible), query.tree.append_only);
+        let visible = |key: &Vec<usize>| {
+            key.iter().all(|at| *at < plan.schema().fields().len()).then(|| key.clone())
+        };
+        let outline =
+            |query: &LoweredQuery| (query.tree.key.as_ref().map(visible), query.tree.append_only);
         let is_movable = has_choice && !statistics.has_event_time(context);
-        let ordered = is_movable.then(|| lowered(binder, plan, need_key, Some(estimator), true).ok()).flatten();
+        let ordered = is_movable
+            .then(|| lowered(binder, plan, need_key, Some(estimator), true).ok())
+            .flatten();
         Ok(ordered.filter(|ordered| outline(ordered) == outline(&written)).unwrap_or(written))
     })
 }
 
 /// Plans the query of a materialised view or sink.
-pub(crate) fn plan_query(binder: &Binder<'_>, planned: PlannedQuery, relation: &Relation) -> Result<StreamJob> {
+pub(crate) fn plan_query(
+    binder: &Binder<'_>,
+    planned: PlannedQuery,
+    relation: &Relation,
+) -> Result<StreamJob> {
     let names = planned.names.clone();
     let target = match &relation.spec {
-        Some(spec) if relation.kind == RelationKind::Sink => Some(sink::SinkPlanner::of(spec, &names)?),
+        Some(spec) if relation.kind == RelationKind::Sink => {
+            Some(sink::SinkPlanner::of(spec, &names)?)
+        }
         _ => None,
     };
     let need_key = target.as_ref().is_none_or(|t| t.needs_key());
@@ -138,10 +164,12 @@ pub(crate) fn plan_query(binder: &Binder<'_>, planned: PlannedQuery, relation: &
         time::filter::check_closed(&query.tree)?;
     }
     let job = match target {
-        None => fragment::view_job(query.tree, &names, relation, binder.context.catalog.codec)?.with_canonical_numbers(),
+        None => fragment::view_job(query.tree, &names, relation, binder.context.catalog.codec)?
+            .with_canonical_numbers(),
         Some(target) => {
             if target.is_ambiguous(&query.tree)? {
-                query = cheapest(binder, &target.one_row_per_key(planned.plan)?, need_key, relation)?;
+                query =
+                    cheapest(binder, &target.one_row_per_key(planned.plan)?, need_key, relation)?;
             }
             target.job(&query.tree, relation, binder.context.catalog.codec)?
         }

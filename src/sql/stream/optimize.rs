@@ -28,12 +28,22 @@ pub(crate) fn optimize(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError
 }
 
 /// The same, with the joins in the order that the estimates suggest.
-pub(crate) fn with_join_order(plan: LogicalPlan, estimator: Option<&CardinalityEstimator<'_>>) -> Result<LogicalPlan, DataFusionError> {
+pub(crate) fn with_join_order(
+    plan: LogicalPlan,
+    estimator: Option<&CardinalityEstimator<'_>>,
+) -> Result<LogicalPlan, DataFusionError> {
     let mut rules = eddyline_expr::rules::logical(&|_| true);
     rules.retain(|rule| RULES.contains(&rule.name()));
-    let config = StreamConfig { aliases: Arc::new(AliasGenerator::new()), options: registry::session_state().config_options().clone() };
+    let config = StreamConfig {
+        aliases: Arc::new(AliasGenerator::new()),
+        options: registry::session_state().config_options().clone(),
+    };
     // Gives window frames and the limits of decorrelated subqueries their types, as the batch engine does.
-    let plan = datafusion::optimizer::Analyzer::new().execute_and_check(plan, &config.options, |_, _| {})?;
+    let plan = datafusion::optimizer::Analyzer::new().execute_and_check(
+        plan,
+        &config.options,
+        |_, _| {},
+    )?;
     let mut plan = Optimizer::with_rules(rules).optimize(plan, &config, |_, _| {})?;
     if let Some(estimator) = estimator {
         plan = eddyline_expr::rules::prune_columns(estimator.order_joins(plan)?, &config)?;

@@ -7,14 +7,18 @@ use super::explain::{names, order};
 use super::join::{KeyedInput, side};
 use super::lower::{StreamPlanner, expression, filter_plan, plain_column, refused};
 use super::plan::{RowDistribution, StreamOp, StreamPlan};
-use super::time::bounds::{ColumnBounds, StateBound, by_partition, oldest, time_column, watermarks, within_partitions};
+use super::time::bounds::{
+    ColumnBounds, StateBound, by_partition, oldest, time_column, watermarks, within_partitions,
+};
 use super::time::frames::FrameReach;
 use crate::unnest::below_projection;
 use arrow::datatypes::Field;
 use datafusion::common::{Column, DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::{Sort as SortExpr, WindowFunction, WindowFunctionParams};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{BinaryExpr, Expr as Logical, Filter, Limit, LogicalPlan, Operator, Window, lit};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr as Logical, Filter, Limit, LogicalPlan, Operator, Window, lit,
+};
 use eddyline_expr::encode::{column_name, encode_positional, positional, positional_schema};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::{casts, registry, time_frames};
@@ -69,8 +73,15 @@ struct PartitionedInput {
 }
 
 impl StreamPlanner<'_> {
-    fn place(&mut self, input: StreamPlan, schema: &DFSchema, partition: &[Logical], order: &[SortExpr]) -> Result<PartitionedInput> {
-        let exprs: Vec<Logical> = partition.iter().chain(order.iter().map(|s| &s.expr)).cloned().collect();
+    fn place(
+        &mut self,
+        input: StreamPlan,
+        schema: &DFSchema,
+        partition: &[Logical],
+        order: &[SortExpr],
+    ) -> Result<PartitionedInput> {
+        let exprs: Vec<Logical> =
+            partition.iter().chain(order.iter().map(|s| &s.expr)).cloned().collect();
         let found = side(input, schema, &exprs)?;
         let (partition, ordered) = found.keys.split_at(partition.len());
         let mut partition = partition.to_vec();
@@ -78,7 +89,11 @@ impl StreamPlanner<'_> {
         partition.dedup();
         let plan = match &found.plan.dist {
             RowDistribution::Single => found.plan,
-            RowDistribution::Hash(hash) if !partition.is_empty() && hash.iter().all(|h| partition.contains(h)) => found.plan,
+            RowDistribution::Hash(hash)
+                if !partition.is_empty() && hash.iter().all(|h| partition.contains(h)) =>
+            {
+                found.plan
+            }
             _ => found.plan.exchange(partition.clone()),
         };
         let mut first = match &plan.dist {
@@ -89,14 +104,21 @@ impl StreamPlanner<'_> {
         let mut by: Vec<KeyColumn> = Vec::new();
         for (sort, column) in order.iter().zip(ordered) {
             if !first.contains(column) && by.iter().all(|k| k.column != *column) {
-                by.push(KeyColumn { descending: !sort.asc, nulls_first: sort.nulls_first, ..KeyColumn::ascending(*column) });
+                by.push(KeyColumn {
+                    descending: !sort.asc,
+                    nulls_first: sort.nulls_first,
+                    ..KeyColumn::ascending(*column)
+                });
             }
         }
         for column in first.iter().copied().chain(by.iter().map(|k| k.column)) {
             let data_type = plan.schema[column].data_type();
             if !eddyline_types::key::is_supported(data_type) {
                 let name = eddyline_expr::pg_types::name(data_type);
-                return Err(refused(&format!("an order of values of type {name}"), "Order by another column."));
+                return Err(refused(
+                    &format!("an order of values of type {name}"),
+                    "Order by another column.",
+                ));
             }
         }
         let ties = plan.key.clone();
@@ -118,7 +140,13 @@ impl StreamPlanner<'_> {
         let visible = input.schema().fields().len();
         let PartitionedInput { plan, rows } = self.place(plan, input.schema(), &[], order)?;
         let limit = fetch.map(|n| n.saturating_add(offset));
-        Ok(top_plan(plan, visible, TopOp { rows, rank: RankFunction::RowNumber, offset, limit, numbered: false }, None, need_key))
+        Ok(top_plan(
+            plan,
+            visible,
+            TopOp { rows, rank: RankFunction::RowNumber, offset, limit, numbered: false },
+            None,
+            need_key,
+        ))
     }
 
     /// `WHERE row_number() OVER (...) <= n`, if a filter is that.
@@ -132,7 +160,9 @@ impl StreamPlanner<'_> {
         for condition in split_conjunction_owned(filter.predicate.clone()) {
             match bound(&condition, schema, visible) {
                 Some((Operator::LtEq, n)) => limit = Some(limit.map_or(n, |l: u64| l.min(n))),
-                Some((Operator::GtEq, n)) if rank == RankFunction::RowNumber => offset = offset.max(n.saturating_sub(1)),
+                Some((Operator::GtEq, n)) if rank == RankFunction::RowNumber => {
+                    offset = offset.max(n.saturating_sub(1))
+                }
                 Some((Operator::Eq, n)) if rank == RankFunction::RowNumber || n == 1 => {
                     limit = Some(limit.map_or(n, |l| l.min(n)));
                     offset = offset.max(n.saturating_sub(1));
@@ -145,9 +175,16 @@ impl StreamPlanner<'_> {
         }
         let params = &function.params;
         let input = self.lower(&window.input, true)?;
-        let PartitionedInput { plan, rows } = self.place(input, window.input.schema(), &params.partition_by, &params.order_by)?;
+        let PartitionedInput { plan, rows } =
+            self.place(input, window.input.schema(), &params.partition_by, &params.order_by)?;
         let field = schema.field(visible).as_ref().clone();
-        let top = self.closed(top_plan(plan, visible, TopOp { rows, rank, offset, limit, numbered: true }, Some(field), need_key))?;
+        let top = self.closed(top_plan(
+            plan,
+            visible,
+            TopOp { rows, rank, offset, limit, numbered: true },
+            Some(field),
+            need_key,
+        ))?;
         Ok(Some(match conjunction(rest) {
             Some(predicate) => filter_plan(top, expression(&predicate, schema)?),
             None => top,
@@ -159,13 +196,16 @@ impl StreamPlanner<'_> {
         let schema = window.input.schema();
         let visible = schema.fields().len();
         let calls = window.window_expr.iter().map(params_of).collect::<Result<Vec<_>>>()?;
-        if matches!(window.window_expr.first().map(unalias), Some(Logical::WindowFunction(call)) if call.fun.name() == time_frames::AS_OF) {
+        if matches!(window.window_expr.first().map(unalias), Some(Logical::WindowFunction(call)) if call.fun.name() == time_frames::AS_OF)
+        {
             return self.as_of(window, &calls);
         }
         // Arguments are projected first, so an error gives NULL for its row and does not fail the partition.
         let inputs = calls.iter().flat_map(|c| c.args.iter().chain(c.filter.as_deref()));
-        let inputs: Vec<Logical> = inputs.filter(|e| !matches!(e, Logical::Literal(..))).cloned().collect();
-        let KeyedInput { mut plan, keys: columns, .. } = side(self.lower(&window.input, true)?, schema, &inputs)?;
+        let inputs: Vec<Logical> =
+            inputs.filter(|e| !matches!(e, Logical::Literal(..))).cloned().collect();
+        let KeyedInput { mut plan, keys: columns, .. } =
+            side(self.lower(&window.input, true)?, schema, &inputs)?;
         let column = |e: &Logical| match inputs.iter().position(|i| i == e) {
             Some(i) => Logical::Column(Column::new_unqualified(column_name(columns[i]))),
             None => e.clone(),
@@ -177,10 +217,14 @@ impl StreamPlanner<'_> {
             }
             let params = calls[first];
             let placed = self.place(plan, schema, &params.partition_by, &params.order_by)?;
-            let (mut fields, mut functions, mut written) = (placed.plan.schema.clone(), Vec::new(), Vec::new());
+            let (mut fields, mut functions, mut written) =
+                (placed.plan.schema.clone(), Vec::new(), Vec::new());
             for (i, call) in window.window_expr.iter().enumerate().skip(first) {
                 let other = calls[i];
-                if places[i].is_some() || other.partition_by != params.partition_by || other.order_by != params.order_by {
+                if places[i].is_some()
+                    || other.partition_by != params.partition_by
+                    || other.order_by != params.order_by
+                {
                     continue;
                 }
                 places[i] = Some(fields.len());
@@ -188,16 +232,28 @@ impl StreamPlanner<'_> {
                 let field = window.schema.field(visible + i).as_ref().clone().with_nullable(true);
                 let mut encoded = call.clone().unalias();
                 if let Logical::WindowFunction(function) = &mut encoded {
-                    let (args, filter) = (other.args.iter().map(column).collect(), other.filter.as_deref().map(column).map(Box::new));
+                    let (args, filter) = (
+                        other.args.iter().map(column).collect(),
+                        other.filter.as_deref().map(column).map(Box::new),
+                    );
                     let params = &mut function.params;
-                    params.partition_by = other.partition_by.iter().map(|e| positional(e, schema)).collect::<Result<_>>()?;
+                    params.partition_by = other
+                        .partition_by
+                        .iter()
+                        .map(|e| positional(e, schema))
+                        .collect::<Result<_>>()?;
                     for sort in &mut params.order_by {
                         sort.expr = positional(&sort.expr, schema)?;
                     }
                     (params.args, params.filter) = (args, filter);
                 }
                 let (bytes, text) = (encode_positional(&encoded)?, crate::encode::text(call));
-                functions.push(Expr { bytes, text, data_type: field.data_type().clone(), nullable: true });
+                functions.push(Expr {
+                    bytes,
+                    text,
+                    data_type: field.data_type().clone(),
+                    nullable: true,
+                });
                 fields.push(field);
             }
             plan = self.window_plan(placed, functions, fields, FrameReach::of(&written, schema))?;
@@ -215,59 +271,109 @@ impl StreamPlanner<'_> {
         mut schema: Vec<Field>,
         mut reach: FrameReach,
     ) -> Result<StreamPlan> {
-        if let Some(ahead) = reach.ahead.filter(|ahead| self.closes && ahead.rows > 0 && ahead.time == 0)
-            && let Some(time) = time_column(&rows, &plan).filter(|time| watermarks(&plan)[*time].is_some())
+        if let Some(ahead) =
+            reach.ahead.filter(|ahead| self.closes && ahead.rows > 0 && ahead.time == 0)
+            && let Some(time) =
+                time_column(&rows, &plan).filter(|time| watermarks(&plan)[*time].is_some())
         {
-            let (column, data_type) = (Logical::Column(Column::new_unqualified(column_name(time))), plan.schema[time].data_type().clone());
-            let never = [i64::MAX, i32::MAX.into(), i16::MAX.into()].into_iter().find_map(|largest| {
-                ScalarValue::try_from_array(&time_frames::times(&vec![largest].into(), &data_type).ok()?, 0)
+            let (column, data_type) = (
+                Logical::Column(Column::new_unqualified(column_name(time))),
+                plan.schema[time].data_type().clone(),
+            );
+            let never =
+                [i64::MAX, i32::MAX.into(), i16::MAX.into()].into_iter().find_map(|largest| {
+                    ScalarValue::try_from_array(
+                        &time_frames::times(&vec![largest].into(), &data_type).ok()?,
+                        0,
+                    )
                     .ok()
                     .filter(|value| !value.is_null())
-            });
-            let (lead, never) = registry::window("lead").zip(never).ok_or_else(|| Error::internal("lead() of a time cannot be planned"))?;
-            let call = WindowFunction::new(lead, vec![column.clone(), lit(ahead.rows as i64), lit(never)]).into();
+                });
+            let (lead, never) = registry::window("lead")
+                .zip(never)
+                .ok_or_else(|| Error::internal("lead() of a time cannot be planned"))?;
+            let call =
+                WindowFunction::new(lead, vec![column.clone(), lit(ahead.rows as i64), lit(never)])
+                    .into();
             reach.finality.push((schema.len(), 0));
             schema.push(Field::new("_final_at", data_type.clone(), true));
-            functions.push(Expr { bytes: encode_positional(&call)?, text: "_final_at".into(), data_type, nullable: true });
-            let known = expression(&column.is_not_null(), &positional_schema(&plan.arrow_schema())?)?;
+            functions.push(Expr {
+                bytes: encode_positional(&call)?,
+                text: "_final_at".into(),
+                data_type,
+                nullable: true,
+            });
+            let known =
+                expression(&column.is_not_null(), &positional_schema(&plan.arrow_schema())?)?;
             plan = filter_plan(plan, known);
         }
-        Ok(StreamPlan { schema, append_only: false, ..plan.above(StreamOp::Window { rows, functions, reach }) })
+        Ok(StreamPlan {
+            schema,
+            append_only: false,
+            ..plan.above(StreamOp::Window { rows, functions, reach })
+        })
     }
 
     /// The calls of `eddy_asof` that the binder made of one join. Its right rows, which the filter above drops, are not emitted.
     fn as_of(&mut self, window: &Window, calls: &[&WindowFunctionParams]) -> Result<StreamPlan> {
-        let (schema, malformed) = (window.input.schema(), || Error::internal("malformed ASOF JOIN"));
+        let (schema, malformed) =
+            (window.input.schema(), || Error::internal("malformed ASOF JOIN"));
         let [time, side, ties @ ..] = &calls[0].order_by[..] else { return Err(malformed()) };
         let order = [&[side.expr.clone().sort(true, false), time.clone()], ties].concat();
         let input = self.lower(&window.input, false)?;
-        let PartitionedInput { plan, rows } = self.place(input, schema, &calls[0].partition_by, &order)?;
-        let values = calls.iter().map(|call| plain_column(&call.args[0], schema)).collect::<Option<Vec<_>>>().ok_or_else(malformed)?;
+        let PartitionedInput { plan, rows } =
+            self.place(input, schema, &calls[0].partition_by, &order)?;
+        let values = calls
+            .iter()
+            .map(|call| plain_column(&call.args[0], schema))
+            .collect::<Option<Vec<_>>>()
+            .ok_or_else(malformed)?;
         let (visible, width) = (schema.fields().len(), plan.schema.len());
-        let matched = window.schema.fields()[visible..].iter().map(|field| field.as_ref().clone().with_nullable(true));
+        let matched = window.schema.fields()[visible..]
+            .iter()
+            .map(|field| field.as_ref().clone().with_nullable(true));
         let schema: Vec<Field> = plan.schema.iter().cloned().chain(matched).collect();
         let columns = (0..visible).chain(width..schema.len()).collect();
-        Ok(StreamPlan { schema, append_only: false, ..plan.above(StreamOp::AsOf(AsOfOp { rows, is_inclusive: side.asc, values })) }
-            .select(columns))
+        Ok(StreamPlan {
+            schema,
+            append_only: false,
+            ..plan.above(StreamOp::AsOf(AsOfOp { rows, is_inclusive: side.asc, values }))
+        }
+        .select(columns))
     }
 }
 
 /// Appends the key's columns that are missing.
 fn with_key(plan: &StreamPlan, columns: &mut Vec<usize>, need_key: bool) {
     if need_key {
-        let missing: Vec<usize> = plan.key.iter().flatten().filter(|k| !columns.contains(k)).copied().collect();
+        let missing: Vec<usize> =
+            plan.key.iter().flatten().filter(|k| !columns.contains(k)).copied().collect();
         columns.extend(missing);
     }
 }
 
 /// `rank`: the field of the rank, which follows the `visible` columns.
-fn top_plan(input: StreamPlan, visible: usize, top: TopOp, rank: Option<Field>, need_key: bool) -> StreamPlan {
-    let one_each = top.rank == RankFunction::RowNumber && top.limit.is_some_and(|l| l <= top.offset + 1);
+fn top_plan(
+    input: StreamPlan,
+    visible: usize,
+    top: TopOp,
+    rank: Option<Field>,
+    need_key: bool,
+) -> StreamPlan {
+    let one_each =
+        top.rank == RankFunction::RowNumber && top.limit.is_some_and(|l| l <= top.offset + 1);
     let key = if one_each { Some(top.rows.partition.clone()) } else { input.key.clone() };
     let width = input.schema.len();
     let schema: Vec<Field> = input.schema.iter().cloned().chain(rank.clone()).collect();
     let mut columns: Vec<usize> = (0..visible).chain(rank.map(|_| width)).collect();
-    let plan = StreamPlan { op: StreamOp::Top(top), schema, key, append_only: false, dist: input.dist.clone(), inputs: vec![input] };
+    let plan = StreamPlan {
+        op: StreamOp::Top(top),
+        schema,
+        key,
+        append_only: false,
+        dist: input.dist.clone(),
+        inputs: vec![input],
+    };
     with_key(&plan, &mut columns, need_key);
     plan.select(columns)
 }
@@ -325,7 +431,9 @@ fn bound(condition: &Logical, schema: &DFSchema, position: usize) -> Option<(Ope
         let mut e = e;
         loop {
             e = match e {
-                Logical::Column(c) => return schema.index_of_column(c).is_ok_and(|at| at == position),
+                Logical::Column(c) => {
+                    return schema.index_of_column(c).is_ok_and(|at| at == position);
+                }
                 Logical::Cast(c) => &c.expr,
                 other => match casts::as_cast(other) {
                     Some((value, _)) => value,
@@ -335,11 +443,13 @@ fn bound(condition: &Logical, schema: &DFSchema, position: usize) -> Option<(Ope
         }
     };
     let number = |e: &Logical| match e {
-        Logical::Literal(value, _) if !value.is_null() => match value.cast_to(&arrow::datatypes::DataType::Int64) {
-            // A fraction would be cut off.
-            Ok(ScalarValue::Int64(Some(n))) if value.data_type().is_integer() => Some(n),
-            _ => None,
-        },
+        Logical::Literal(value, _) if !value.is_null() => {
+            match value.cast_to(&arrow::datatypes::DataType::Int64) {
+                // A fraction would be cut off.
+                Ok(ScalarValue::Int64(Some(n))) if value.data_type().is_integer() => Some(n),
+                _ => None,
+            }
+        }
         _ => None,
     };
     let (op, n) = match (number(right), number(left)) {
@@ -368,7 +478,9 @@ fn count(expr: Option<&Logical>, clause: &str) -> Result<Option<u64>> {
         ScalarValue::Int64(None) => Ok(None),
         ScalarValue::Int64(Some(n)) => {
             let state = if clause == "LIMIT" { SqlState("2201W") } else { SqlState("2201X") };
-            u64::try_from(n).map(Some).map_err(|_| Error::user(state, format!("{clause} must not be negative")))
+            u64::try_from(n)
+                .map(Some)
+                .map_err(|_| Error::user(state, format!("{clause} must not be negative")))
         }
         other => Err(Error::internal(format!("{clause} is {other}"))),
     }
@@ -396,7 +508,11 @@ impl StreamOpDescription for TopOp {
 
 impl StreamOpDescription for AsOfOp {
     fn explain(&self, plan: &StreamPlan) -> String {
-        format!("AsOfJoin {}{}", names(&plan.inputs[0], &self.values), order(&plan.inputs[0], &self.rows))
+        format!(
+            "AsOfJoin {}{}",
+            names(&plan.inputs[0], &self.values),
+            order(&plan.inputs[0], &self.rows)
+        )
     }
 
     fn watermarks(&self, plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
@@ -404,8 +520,10 @@ impl StreamOpDescription for AsOfOp {
     }
 
     fn state_bounds(&self, _plan: &StreamPlan, inputs: &[ColumnBounds]) -> Vec<StateBound> {
-        let sides = || self.rows.partition.iter().copied().chain([self.rows.order[0].column]).collect();
-        let latest = || oldest(&inputs[0], self.time_column()?, sides(), (0, RetainedRows::Last(1)));
+        let sides =
+            || self.rows.partition.iter().copied().chain([self.rows.order[0].column]).collect();
+        let latest =
+            || oldest(&inputs[0], self.time_column()?, sides(), (0, RetainedRows::Last(1)));
         Vec::from_iter(by_partition(&inputs[0], &self.rows.partition).or_else(latest))
     }
 }

@@ -47,7 +47,12 @@ fn column(name: impl Into<String>) -> Logical {
 }
 
 fn substituted(expr: Logical, value: impl Fn(&str) -> Option<Logical>) -> Option<Logical> {
-    let replace = |part: Logical| Ok(part.try_as_col().and_then(|read| value(&read.name)).map_or(Transformed::no(part), Transformed::yes));
+    let replace = |part: Logical| {
+        Ok(part
+            .try_as_col()
+            .and_then(|read| value(&read.name))
+            .map_or(Transformed::no(part), Transformed::yes))
+    };
     expr.transform_up(replace).map_err(from_datafusion).ok().map(|done| done.data)
 }
 
@@ -58,22 +63,44 @@ fn reads_window(expr: &Logical) -> bool {
 fn traced(plan: &StreamPlan) -> Option<HopLineage<'_>> {
     let input = plan.inputs.first()?;
     match &plan.op {
-        StreamOp::Select { columns } => {
-            traced(input).map(|below| HopLineage { columns: columns.iter().map(|at| below.columns[*at].clone()).collect(), ..below })
-        }
+        StreamOp::Select { columns } => traced(input).map(|below| HopLineage {
+            columns: columns.iter().map(|at| below.columns[*at].clone()).collect(),
+            ..below
+        }),
         StreamOp::Project { exprs } => {
             let inputs = (0..input.schema.len()).map(|at| column(column_name(at))).collect();
-            let below = traced(input).filter(|below| below.hop.is_some()).unwrap_or(HopLineage { base: input, columns: inputs, hop: None });
-            let value = |name: &str| (0..below.columns.len()).find(|at| column_name(*at) == name).map(|at| below.columns[at].clone());
-            let columns = exprs.iter().map(|expr| substituted(decode(&expr.bytes).ok()?, value)).collect::<Option<_>>()?;
+            let below = traced(input).filter(|below| below.hop.is_some()).unwrap_or(HopLineage {
+                base: input,
+                columns: inputs,
+                hop: None,
+            });
+            let value = |name: &str| {
+                (0..below.columns.len())
+                    .find(|at| column_name(*at) == name)
+                    .map(|at| below.columns[at].clone())
+            };
+            let columns = exprs
+                .iter()
+                .map(|expr| substituted(decode(&expr.bytes).ok()?, value))
+                .collect::<Option<_>>()?;
             Some(HopLineage { columns, ..below })
         }
         StreamOp::Unnest(UnnestNode { columns, numbered }) => {
             let below = traced(input).filter(|below| below.hop.is_none())?;
-            let [(list, _)] = columns.iter().filter(|(_, is_list)| *is_list).collect::<Vec<_>>()[..] else { return None };
-            let value = |(at, is_list): &(usize, bool)| if *is_list { column(WINDOW) } else { below.columns[*at].clone() };
+            let [(list, _)] =
+                columns.iter().filter(|(_, is_list)| *is_list).collect::<Vec<_>>()[..]
+            else {
+                return None;
+            };
+            let value = |(at, is_list): &(usize, bool)| {
+                if *is_list { column(WINDOW) } else { below.columns[*at].clone() }
+            };
             let hop = Some((below.columns[*list].clone(), input.schema[*list].clone()));
-            (!numbered).then(|| HopLineage { base: below.base, columns: columns.iter().map(value).collect(), hop })
+            (!numbered).then(|| HopLineage {
+                base: below.base,
+                columns: columns.iter().map(value).collect(),
+                hop,
+            })
         }
         _ => None,
     }
@@ -88,31 +115,52 @@ fn pane_and_windows(hop: &Logical) -> Option<(Logical, Logical)> {
     while rest != 0 {
         (pane, rest) = (rest, pane % rest);
     }
-    let tumble = time_windows::all().into_iter().find(|function| function.name() == "eddy_tumble")?;
-    let pane = tumble.call(vec![time.clone(), lit(ScalarValue::new_interval_mdn(0, 0, pane.checked_mul(1000)?))]);
+    let tumble =
+        time_windows::all().into_iter().find(|function| function.name() == "eddy_tumble")?;
+    let pane = tumble.call(vec![
+        time.clone(),
+        lit(ScalarValue::new_interval_mdn(0, 0, pane.checked_mul(1000)?)),
+    ]);
     Some((pane, call.func.call(vec![column(column_name(0)), slide.clone(), size.clone()])))
 }
 
 fn projection(columns: Vec<(Logical, Field)>) -> Result<PaneStage> {
-    let encoded = |(expr, field): &(Logical, Field)| Ok(Expr { bytes: encode_positional(expr)?, ..column_expr(0, field)? });
+    let encoded = |(expr, field): &(Logical, Field)| {
+        Ok(Expr { bytes: encode_positional(expr)?, ..column_expr(0, field)? })
+    };
     let exprs = columns.iter().map(encoded).collect::<Result<_>>()?;
     Ok((OperatorKind::Project { exprs }, columns.into_iter().map(|(_, field)| field).collect()))
 }
 
 impl<'p> PanePlan<'p> {
     /// The plan for state rows with these `fields`, if `rows` come from a HOP of fixed lengths and no call reads the window.
-    pub(super) fn of(rows: &'p StreamPlan, group: &[usize], calls: &[StreamAggCall], fields: &[Field]) -> Result<Option<Self>> {
-        let Some(HopLineage { base, columns, hop: Some((hop, list)) }) = traced(rows) else { return Ok(None) };
-        let (Some((pane, windows)), DataType::List(start)) = (pane_and_windows(&hop), list.data_type()) else { return Ok(None) };
+    pub(super) fn of(
+        rows: &'p StreamPlan,
+        group: &[usize],
+        calls: &[StreamAggCall],
+        fields: &[Field],
+    ) -> Result<Option<Self>> {
+        let Some(HopLineage { base, columns, hop: Some((hop, list)) }) = traced(rows) else {
+            return Ok(None);
+        };
+        let (Some((pane, windows)), DataType::List(start)) =
+            (pane_and_windows(&hop), list.data_type())
+        else {
+            return Ok(None);
+        };
         let start = Field::new("pane", start.data_type().clone(), true);
-        let mut read: Vec<usize> = group.iter().copied().filter(|at| !reads_window(&columns[*at])).collect();
+        let mut read: Vec<usize> =
+            group.iter().copied().filter(|at| !reads_window(&columns[*at])).collect();
         let groups = 1 + read.len();
         let mut place = |at: usize| {
             read.extend(Some(at).filter(|at| !read.contains(at)));
             1 + read.iter().take_while(|other| **other != at).count()
         };
         let calls: Vec<StreamAggCall> = calls.iter().map(|call| call.mapped(&mut place)).collect();
-        let is_mixed = |at: &usize| reads_window(&columns[*at]) && (read.contains(at) || columns[*at].column_refs().len() > 1);
+        let is_mixed = |at: &usize| {
+            reads_window(&columns[*at])
+                && (read.contains(at) || columns[*at].column_refs().len() > 1)
+        };
         if group.iter().chain(&read).any(is_mixed) {
             return Ok(None);
         }
@@ -120,17 +168,34 @@ impl<'p> PanePlan<'p> {
         let before = projection(std::iter::once((pane, start)).chain(inputs).collect())?;
         let sums = [&before.1[..groups], &fields[group.len()..]].concat();
         let kept = |at: usize| (column(column_name(at)), sums[at].clone());
-        let listed = projection(std::iter::once((windows, list.clone().with_nullable(true))).chain((1..sums.len()).map(kept)).collect())?;
-        let unnest = UnnestNode { columns: (0..sums.len()).map(|at| (at, at == 0)).collect(), numbered: false };
+        let listed = projection(
+            std::iter::once((windows, list.clone().with_nullable(true)))
+                .chain((1..sums.len()).map(kept))
+                .collect(),
+        )?;
+        let unnest = UnnestNode {
+            columns: (0..sums.len()).map(|at| (at, at == 0)).collect(),
+            numbered: false,
+        };
         let key = |(at, field): (&usize, &Field)| {
             let value = match read.iter().position(|other| other == at) {
                 Some(place) => Some(kept(1 + place).0),
                 None => substituted(columns[*at].clone(), |_| Some(kept(0).0)),
             };
-            Ok((value.ok_or_else(|| Error::internal("a group cannot be computed from its window"))?, field.clone()))
+            Ok((
+                value
+                    .ok_or_else(|| Error::internal("a group cannot be computed from its window"))?,
+                field.clone(),
+            ))
         };
-        let last =
-            projection(group.iter().zip(fields).map(key).chain((groups..sums.len()).map(|at| Ok(kept(at)))).collect::<Result<_>>()?)?;
+        let last = projection(
+            group
+                .iter()
+                .zip(fields)
+                .map(key)
+                .chain((groups..sums.len()).map(|at| Ok(kept(at))))
+                .collect::<Result<_>>()?,
+        )?;
         let after = [listed, (OperatorKind::Unnest(unnest), sums.clone()), last];
         Ok(Some(PanePlan { base, before, groups, calls, sums, after }))
     }

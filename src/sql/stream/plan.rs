@@ -128,13 +128,23 @@ impl StreamAggCall {
     /// Whether it keeps every distinct value of a group.
     pub(crate) fn keeps_values(&self, append_only: bool) -> bool {
         let is_ordered_set = matches!(self.function, AggFunction::OrderedSet(_));
-        self.argument.is_some() && (self.distinct || is_ordered_set || self.function.reads_order() && !append_only)
+        self.argument.is_some()
+            && (self.distinct || is_ordered_set || self.function.reads_order() && !append_only)
     }
 
     /// The call over other columns.
     pub(crate) fn mapped(&self, mut column: impl FnMut(usize) -> usize) -> StreamAggCall {
-        let function = if let AggFunction::CoMoment(other) = self.function { AggFunction::CoMoment(column(other)) } else { self.function };
-        StreamAggCall { function, argument: self.argument.map(&mut column), distinct: self.distinct, filter: self.filter.map(column) }
+        let function = if let AggFunction::CoMoment(other) = self.function {
+            AggFunction::CoMoment(column(other))
+        } else {
+            self.function
+        };
+        StreamAggCall {
+            function,
+            argument: self.argument.map(&mut column),
+            distinct: self.distinct,
+            filter: self.filter.map(column),
+        }
     }
 }
 
@@ -161,20 +171,34 @@ impl StreamPlan {
             return self;
         }
         let schema: Vec<Field> = columns.iter().map(|c| self.schema[*c].clone()).collect();
-        let find = |wanted: &[usize]| wanted.iter().map(|w| columns.iter().position(|c| c == w)).collect::<Option<Vec<_>>>();
+        let find = |wanted: &[usize]| {
+            wanted.iter().map(|w| columns.iter().position(|c| c == w)).collect::<Option<Vec<_>>>()
+        };
         let key = self.key.as_deref().and_then(find);
         let dist = match &self.dist {
-            RowDistribution::Hash(hash) => find(hash).map_or(RowDistribution::Any, RowDistribution::Hash),
+            RowDistribution::Hash(hash) => {
+                find(hash).map_or(RowDistribution::Any, RowDistribution::Hash)
+            }
             other => other.clone(),
         };
         let append_only = self.append_only;
         let (op, inputs) = match self.op {
             // Fuse the selection into operators that have an output list.
-            StreamOp::Select { columns: inner } => (StreamOp::Select { columns: columns.iter().map(|c| inner[*c]).collect() }, self.inputs),
-            StreamOp::Project { exprs } => (StreamOp::Project { exprs: columns.iter().map(|c| exprs[*c].clone()).collect() }, self.inputs),
-            StreamOp::Backfill { relation, columns: inner } => {
-                (StreamOp::Backfill { relation, columns: columns.iter().map(|c| inner[*c]).collect() }, self.inputs)
-            }
+            StreamOp::Select { columns: inner } => (
+                StreamOp::Select { columns: columns.iter().map(|c| inner[*c]).collect() },
+                self.inputs,
+            ),
+            StreamOp::Project { exprs } => (
+                StreamOp::Project { exprs: columns.iter().map(|c| exprs[*c].clone()).collect() },
+                self.inputs,
+            ),
+            StreamOp::Backfill { relation, columns: inner } => (
+                StreamOp::Backfill {
+                    relation,
+                    columns: columns.iter().map(|c| inner[*c]).collect(),
+                },
+                self.inputs,
+            ),
             StreamOp::Join(mut join) => {
                 join.output = columns.iter().map(|c| join.output[*c]).collect();
                 (StreamOp::Join(join), self.inputs)
@@ -206,7 +230,11 @@ impl StreamPlan {
     /// Repartitions by the columns `hash`; if there are none, gathers all rows on one shard.
     pub(crate) fn exchange(self, hash: Vec<usize>) -> StreamPlan {
         StreamPlan {
-            dist: if hash.is_empty() { RowDistribution::Single } else { RowDistribution::Hash(hash.clone()) },
+            dist: if hash.is_empty() {
+                RowDistribution::Single
+            } else {
+                RowDistribution::Hash(hash.clone())
+            },
             schema: self.schema.clone(),
             key: self.key.clone(),
             append_only: self.append_only,
@@ -218,7 +246,8 @@ impl StreamPlan {
 
 /// A column as an expression.
 pub(crate) fn column_expr(position: usize, field: &Field) -> Result<Expr> {
-    let column = Logical::Column(datafusion::common::Column::new_unqualified(column_name(position)));
+    let column =
+        Logical::Column(datafusion::common::Column::new_unqualified(column_name(position)));
     Ok(Expr {
         bytes: encode_positional(&column)?,
         text: crate::bind_output_name(field.name()).to_string(),

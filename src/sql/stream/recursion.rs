@@ -34,15 +34,27 @@ impl StreamPlanner<'_> {
         let width = query.static_term.schema().fields().len();
         let first = self.lower(&query.static_term, false)?.select((0..width).collect());
         let term = self.lower(&query.recursive_term, false)?.select((0..width).collect());
-        let types = |plan: &StreamPlan| plan.schema.iter().map(|f| f.data_type().clone()).collect::<Vec<_>>();
+        let types = |plan: &StreamPlan| {
+            plan.schema.iter().map(|f| f.data_type().clone()).collect::<Vec<_>>()
+        };
         if types(&first) != types(&term) {
-            return Err(Error::user(SqlState::DATATYPE_MISMATCH, format!("the two terms of \"{}\" have different types", query.name))
-                .with_hint("Cast the columns of the first term."));
+            return Err(Error::user(
+                SqlState::DATATYPE_MISMATCH,
+                format!("the two terms of \"{}\" have different types", query.name),
+            )
+            .with_hint("Cast the columns of the first term."));
         }
-        let schema: Vec<Field> = first.schema.iter().map(|f| f.clone().with_nullable(true)).collect();
-        let mut line = RecursiveTermBuilder { name: &query.name, distinct: query.is_distinct, steps: Vec::new(), others: Vec::new() };
+        let schema: Vec<Field> =
+            first.schema.iter().map(|f| f.clone().with_nullable(true)).collect();
+        let mut line = RecursiveTermBuilder {
+            name: &query.name,
+            distinct: query.is_distinct,
+            steps: Vec::new(),
+            others: Vec::new(),
+        };
         line.add(term)?;
-        let inputs: Vec<StreamPlan> = std::iter::once(first.exchange(Vec::new())).chain(line.others).collect();
+        let inputs: Vec<StreamPlan> =
+            std::iter::once(first.exchange(Vec::new())).chain(line.others).collect();
         let only_adds = |step: &RecursiveStep| match &step.kind {
             RecursiveStepOp::Linear(_) => true,
             RecursiveStepOp::Join { join, .. } => join.kind == JoinKind::Inner,
@@ -86,19 +98,25 @@ impl RecursiveTermBuilder<'_> {
         let round = column_expr(width, &round())?;
         let of_columns = |input: &StreamPlan, columns: &[usize]| -> Result<RecursiveStepOp> {
             let exprs = columns.iter().map(|c| column_expr(*c, &input.schema[*c]));
-            Ok(RecursiveStepOp::Linear(OperatorKind::Project { exprs: exprs.chain([Ok(round.clone())]).collect::<Result<_>>()? }))
+            Ok(RecursiveStepOp::Linear(OperatorKind::Project {
+                exprs: exprs.chain([Ok(round.clone())]).collect::<Result<_>>()?,
+            }))
         };
         let kind = match plan.op {
             StreamOp::Recursive { name } if name == self.name => return Ok(()),
             StreamOp::Exchange { .. } => return self.add(plan.inputs.remove(0)),
-            StreamOp::Filter { predicate } => RecursiveStepOp::Linear(OperatorKind::Filter { predicate }),
+            StreamOp::Filter { predicate } => {
+                RecursiveStepOp::Linear(OperatorKind::Filter { predicate })
+            }
             StreamOp::Project { mut exprs } => {
                 exprs.push(round);
                 RecursiveStepOp::Linear(OperatorKind::Project { exprs })
             }
             StreamOp::Select { columns } => of_columns(&plan.inputs[0], &columns)?,
             // Rows that may not repeat need no DISTINCT.
-            StreamOp::Agg { group, calls, .. } if calls.is_empty() && self.distinct => of_columns(&plan.inputs[0], &group)?,
+            StreamOp::Agg { group, calls, .. } if calls.is_empty() && self.distinct => {
+                of_columns(&plan.inputs[0], &group)?
+            }
             StreamOp::Expand { mut lists } => {
                 lists.iter_mut().for_each(|l| l.push(round.clone()));
                 RecursiveStepOp::Linear(OperatorKind::Expand(ExpandNode { lists }))
@@ -109,31 +127,57 @@ impl RecursiveTermBuilder<'_> {
             }
             StreamOp::Join(join) => return self.join(*join, plan.inputs, plan.schema),
             StreamOp::Agg { .. } | StreamOp::GroupAgg { .. } => {
-                return Err(self.refuse("is aggregated in its own recursive term", "Aggregate outside."));
+                return Err(
+                    self.refuse("is aggregated in its own recursive term", "Aggregate outside.")
+                );
             }
             StreamOp::Top(_) | StreamOp::Window { .. } => {
-                return Err(self.refuse("is sorted in its own recursive term", "Use LIMIT and window functions outside."));
+                return Err(self.refuse(
+                    "is sorted in its own recursive term",
+                    "Use LIMIT and window functions outside.",
+                ));
             }
-            StreamOp::Union => return Err(self.refuse("is read inside a UNION of its own recursive term", "Write one recursive term.")),
-            _ => return Err(self.refuse("is not read as a table by its own recursive term", "Read it in FROM.")),
+            StreamOp::Union => {
+                return Err(self.refuse(
+                    "is read inside a UNION of its own recursive term",
+                    "Write one recursive term.",
+                ));
+            }
+            _ => {
+                return Err(self.refuse(
+                    "is not read as a table by its own recursive term",
+                    "Read it in FROM.",
+                ));
+            }
         };
         self.add(plan.inputs.remove(0))?;
         self.push(kind, plan.schema);
         Ok(())
     }
 
-    fn join(&mut self, mut join: HashJoinOp, mut inputs: Vec<StreamPlan>, schema: Vec<Field>) -> Result<()> {
+    fn join(
+        &mut self,
+        mut join: HashJoinOp,
+        mut inputs: Vec<StreamPlan>,
+        schema: Vec<Field>,
+    ) -> Result<()> {
         let port = usize::from(reads(&inputs[1]));
         let keeps_rows = match join.kind {
             JoinKind::Inner => true,
-            JoinKind::Left | JoinKind::LeftSemi | JoinKind::LeftAnti | JoinKind::LeftMark => port == 0,
+            JoinKind::Left | JoinKind::LeftSemi | JoinKind::LeftAnti | JoinKind::LeftMark => {
+                port == 0
+            }
             JoinKind::Right => port == 1,
             JoinKind::Full => false,
         };
         if !keeps_rows {
-            return Err(self.refuse("is read on the nullable side of an outer join or in a subquery", "Read it in FROM."));
+            return Err(self.refuse(
+                "is read on the nullable side of an outer join or in a subquery",
+                "Read it in FROM.",
+            ));
         }
-        let (left, both) = (inputs[0].schema.len(), inputs[0].schema.len() + inputs[1].schema.len());
+        let (left, both) =
+            (inputs[0].schema.len(), inputs[0].schema.len() + inputs[1].schema.len());
         if port == 0 {
             // The round stands between the two sides.
             let moved = |column: usize| if column < left { column } else { column + 1 };
@@ -143,14 +187,24 @@ impl RecursiveTermBuilder<'_> {
         join.output.push(if port == 0 { left } else { both });
         let other = inputs.remove(1 - port);
         self.add(inputs.remove(0))?;
-        let other = if let StreamOp::Exchange { .. } = other.op { other.inputs.into_iter().next() } else { Some(other) };
+        let other = if let StreamOp::Exchange { .. } = other.op {
+            other.inputs.into_iter().next()
+        } else {
+            Some(other)
+        };
         self.others.extend(other.map(|o| o.exchange(Vec::new())));
         self.push(RecursiveStepOp::Join { join, port }, schema);
         Ok(())
     }
 
     fn refuse(&self, what: &str, instead: &str) -> Error {
-        refused(&format!("a recursive query whose result \"{}\" {what}", crate::bind_output_name(self.name)), instead)
+        refused(
+            &format!(
+                "a recursive query whose result \"{}\" {what}",
+                crate::bind_output_name(self.name)
+            ),
+            instead,
+        )
     }
 }
 
@@ -160,10 +214,14 @@ fn round() -> Field {
 
 /// Remaps the column positions of an expression.
 fn moved_columns(expr: Expr, moved: &dyn Fn(usize) -> usize, columns: usize) -> Result<Expr> {
-    let places: Vec<(String, String)> = (0..columns).map(|c| (column_name(c), column_name(moved(c)))).collect();
+    let places: Vec<(String, String)> =
+        (0..columns).map(|c| (column_name(c), column_name(moved(c)))).collect();
     let renamed = decode(&expr.bytes)?.map_up(|e| match e {
         Logical::Column(c) => {
-            let to = places.iter().find(|(from, _)| *from == c.name).map_or(c.name.clone(), |(_, to)| to.clone());
+            let to = places
+                .iter()
+                .find(|(from, _)| *from == c.name)
+                .map_or(c.name.clone(), |(_, to)| to.clone());
             Ok(Transformed::yes(Logical::Column(Column::new_unqualified(to))))
         }
         other => Ok(Transformed::no(other)),

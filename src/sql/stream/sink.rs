@@ -31,16 +31,25 @@ impl<'a> SinkPlanner<'a> {
     pub(crate) fn of(spec: &'a ConnectorSpec, names: &'a [String]) -> Result<Self> {
         let option = |name: &str| spec.encode_options.get(name).or_else(|| spec.options.get(name));
         let mut key = spec.key.clone();
-        for name in option("primary_key").iter().flat_map(|k| k.split(',')).map(str::trim).filter(|n| !n.is_empty()) {
+        for name in option("primary_key")
+            .iter()
+            .flat_map(|k| k.split(','))
+            .map(str::trim)
+            .filter(|n| !n.is_empty())
+        {
             let position = names.iter().position(|n| n == name);
             let position = position.ok_or_else(|| {
-                Error::user(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" named in option \"primary_key\" does not exist"))
+                Error::user(
+                    SqlState::UNDEFINED_COLUMN,
+                    format!("column \"{name}\" named in option \"primary_key\" does not exist"),
+                )
             })?;
             if !key.contains(&position) {
                 key.push(position);
             }
         }
-        let force_append_only = option("force_append_only").is_some_and(|v| v.eq_ignore_ascii_case("true"));
+        let force_append_only =
+            option("force_append_only").is_some_and(|v| v.eq_ignore_ascii_case("true"));
         Ok(SinkPlanner { spec, key, force_append_only, visible: names.len(), names })
     }
 
@@ -67,10 +76,14 @@ impl<'a> SinkPlanner<'a> {
         if !self.key.is_empty() || self.is_plain() {
             return Ok(self.key.clone());
         }
-        let derived = tree.key.clone().filter(|k| !k.is_empty() && k.iter().all(|c| *c < self.visible));
+        let derived =
+            tree.key.clone().filter(|k| !k.is_empty() && k.iter().all(|c| *c < self.visible));
         derived.ok_or_else(|| {
-            Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("FORMAT {} requires a message key", self.spec.format.to_uppercase()))
-                .with_hint("Add primary_key = 'column, ...' to WITH.")
+            Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("FORMAT {} requires a message key", self.spec.format.to_uppercase()),
+            )
+            .with_hint("Add primary_key = 'column, ...' to WITH.")
         })
     }
 
@@ -86,18 +99,35 @@ impl<'a> SinkPlanner<'a> {
     /// The query with one row for each key.
     pub(crate) fn one_row_per_key(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
-        let is_number = |at: usize| *plan.schema().field(at).data_type() == eddyline_types::sql_types::NUMERIC;
-        let on = self.key.iter().map(|at| if is_number(*at) { canonical(columns[*at].clone()) } else { columns[*at].clone() }).collect();
+        let is_number =
+            |at: usize| *plan.schema().field(at).data_type() == eddyline_types::sql_types::NUMERIC;
+        let on = self
+            .key
+            .iter()
+            .map(|at| {
+                if is_number(*at) { canonical(columns[*at].clone()) } else { columns[*at].clone() }
+            })
+            .collect();
         first_rows(plan, on, Vec::new(), datafusion::common::Column::new_unqualified("first"))
     }
 
-    pub(crate) fn job(&self, tree: &StreamPlan, relation: &Relation, codec: u8) -> Result<PlannedJob> {
+    pub(crate) fn job(
+        &self,
+        tree: &StreamPlan,
+        relation: &Relation,
+        codec: u8,
+    ) -> Result<PlannedJob> {
         let mut builder = GraphBuilder::for_query(relation, tree, codec);
         let append_only = tree.append_only;
         if self.is_blackhole() {
             let tree = tree.clone().select((0..self.visible).collect());
             let mut open = builder.open_tree(&tree)?;
-            let node = SinkNode { relation: NEW_RELATION, spec: self.spec.clone(), key: Vec::new(), log: None };
+            let node = SinkNode {
+                relation: NEW_RELATION,
+                spec: self.spec.clone(),
+                key: Vec::new(),
+                log: None,
+            };
             builder.push(&mut open, OperatorKind::Sink(Box::new(node)), tree.arrow_schema());
             builder.close(open);
             return Ok(PlannedJob {
@@ -116,18 +146,26 @@ impl<'a> SinkPlanner<'a> {
             (_, true) => SinkMode::Appends,
             (_, false) if self.force_append_only => SinkMode::Puts,
             (_, false) if self.spec.target_table().is_some() => {
-                let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, "the sink can only append, and rows of this query change");
+                let error = Error::user(
+                    SqlState::INVALID_PARAMETER_VALUE,
+                    "the sink can only append, and rows of this query change",
+                );
                 return Err(error.with_hint(
                     "Give it all columns of the table's PRIMARY KEY, or add force_append_only = 'true' to insert every new version.",
                 ));
             }
             (_, false) if self.spec.has_native_format() => {
-                let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, "the sink can only append, and rows of this query change");
+                let error = Error::user(
+                    SqlState::INVALID_PARAMETER_VALUE,
+                    "the sink can only append, and rows of this query change",
+                );
                 return Err(error.with_hint("Use type = 'upsert', or force_append_only = 'true' to append every new version."));
             }
             (_, false) => {
-                let error =
-                    Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT PLAIN accepts new rows only, but the query is not append-only");
+                let error = Error::user(
+                    SqlState::INVALID_PARAMETER_VALUE,
+                    "FORMAT PLAIN accepts new rows only, but the query is not append-only",
+                );
                 return Err(error.with_hint(
                     "Use FORMAT UPSERT or DEBEZIUM, or force_append_only = 'true' to send updates as inserts and drop deletes.",
                 ));
@@ -147,11 +185,23 @@ impl<'a> SinkPlanner<'a> {
             // Without a key, the whole row identifies a version.
             key: if key.is_empty() { (0..self.visible).collect() } else { key.clone() },
             mode,
-            watermarks: if self.spec.target_table().is_some() && codec >= EVENT_TIME_CODEC { time_bounds(&tree) } else { Vec::new() },
+            watermarks: if self.spec.target_table().is_some() && codec >= EVENT_TIME_CODEC {
+                time_bounds(&tree)
+            } else {
+                Vec::new()
+            },
         };
-        let node = SinkNode { relation: NEW_RELATION, spec: self.spec.clone(), key, log: Some(log) };
+        let node =
+            SinkNode { relation: NEW_RELATION, spec: self.spec.clone(), key, log: Some(log) };
         builder.push(&mut open, OperatorKind::Sink(Box::new(node)), tree.arrow_schema());
         builder.close(open);
-        Ok(PlannedJob { graph: builder.finish(None), columns: Vec::new(), key: Vec::new(), append_only, watermarked: Vec::new(), tree })
+        Ok(PlannedJob {
+            graph: builder.finish(None),
+            columns: Vec::new(),
+            key: Vec::new(),
+            append_only,
+            watermarked: Vec::new(),
+            tree,
+        })
     }
 }

@@ -23,7 +23,12 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("CREATE TABLE t (,)", "42601", "syntax error at or near \",\"", ","),
     ("SELECT 'abc", "42601", "unterminated quoted string at or near \"'abc\"", "'abc"),
     ("SELECT * FROM user", "42P01", "relation \"user\" does not exist", "user"),
-    ("SELECT * FROM nowhere.users", "42P01", "relation \"nowhere.users\" does not exist", "nowhere.users"),
+    (
+        "SELECT * FROM nowhere.users",
+        "42P01",
+        "relation \"nowhere.users\" does not exist",
+        "nowhere.users",
+    ),
     ("SELECT nam FROM users", "42703", "column \"nam\" does not exist", "nam"),
     ("SELECT users.nam FROM users", "42703", "column users.nam does not exist", "users.nam"),
     ("SELECT u.name FROM users", "42P01", "missing FROM-clause entry for table \"u\"", "u.name"),
@@ -35,39 +40,129 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         "column \"users.name\" must appear in the GROUP BY clause or be used in an aggregate function",
         "name",
     ),
-    ("SELECT count(*) FROM users WHERE count(*) > 1", "42803", "aggregate functions are not allowed in WHERE", ""),
-    ("SELECT 1 UNION SELECT 1, 2", "42601", "each UNION query must have the same number of columns", ""),
-    ("SELECT name + at FROM users", "42883", "operator does not exist: text + timestamp without time zone", ""),
+    (
+        "SELECT count(*) FROM users WHERE count(*) > 1",
+        "42803",
+        "aggregate functions are not allowed in WHERE",
+        "",
+    ),
+    (
+        "SELECT 1 UNION SELECT 1, 2",
+        "42601",
+        "each UNION query must have the same number of columns",
+        "",
+    ),
+    (
+        "SELECT name + at FROM users",
+        "42883",
+        "operator does not exist: text + timestamp without time zone",
+        "",
+    ),
     ("CREATE TABLE users (a INT)", "42P07", "relation \"users\" already exists", "users"),
     ("CREATE TABLE t (a INT, a INT)", "42701", "column \"a\" specified more than once", "a INT)"),
-    ("CREATE TABLE t (a INT, PRIMARY KEY (b))", "42703", "column \"b\" named in key does not exist", "b)"),
+    (
+        "CREATE TABLE t (a INT, PRIMARY KEY (b))",
+        "42703",
+        "column \"b\" named in key does not exist",
+        "b)",
+    ),
     ("CREATE TABLE t (a whatever)", "42704", "type \"whatever\" does not exist", "a whatever"),
     ("CREATE TABLE nowhere.t (a INT)", "3F000", "schema \"nowhere\" does not exist", "nowhere.t"),
-    ("CREATE TABLE pg_catalog.t (a INT)", "42501", "permission denied to create \"pg_catalog.t\"", "pg_catalog.t"),
+    (
+        "CREATE TABLE pg_catalog.t (a INT)",
+        "42501",
+        "permission denied to create \"pg_catalog.t\"",
+        "pg_catalog.t",
+    ),
     ("CREATE SOURCE s (a INT)", "22023", "a source needs a connector", ""),
-    ("CREATE MATERIALIZED VIEW v AS SELECT id, id FROM users", "42701", "column \"id\" specified more than once", ""),
-    ("CREATE VIEW v (a, b) AS SELECT id FROM users", "42P16", "CREATE VIEW specifies more column names than columns", ""),
+    (
+        "CREATE MATERIALIZED VIEW v AS SELECT id, id FROM users",
+        "42701",
+        "column \"id\" specified more than once",
+        "",
+    ),
+    (
+        "CREATE VIEW v (a, b) AS SELECT id FROM users",
+        "42P16",
+        "CREATE VIEW specifies more column names than columns",
+        "",
+    ),
     ("DROP TABLE nothing", "42P01", "table \"nothing\" does not exist", "nothing"),
     ("DROP TABLE per_user", "42809", "\"per_user\" is not a table", "per_user"),
-    ("DROP TABLE orders", "2BP01", "cannot drop table orders because other objects depend on it", ""),
-    ("DROP MATERIALIZED VIEW per_user", "2BP01", "cannot drop materialized view per_user because other objects depend on it", ""),
-    ("INSERT INTO per_user VALUES (1, 2)", "42809", "cannot insert into materialized view \"per_user\"", "per_user"),
-    ("INSERT INTO users (id, nme) VALUES (1, 'a')", "42703", "column \"nme\" of relation \"users\" does not exist", "nme"),
-    ("INSERT INTO users (id, name) VALUES (1)", "42601", "INSERT has more target columns than expressions", ""),
-    ("INSERT INTO users (id) VALUES (1, 2)", "42601", "INSERT has more expressions than target columns", ""),
-    ("INSERT INTO users (id, id) VALUES (1, 2)", "42701", "column \"id\" specified more than once", ""),
+    (
+        "DROP TABLE orders",
+        "2BP01",
+        "cannot drop table orders because other objects depend on it",
+        "",
+    ),
+    (
+        "DROP MATERIALIZED VIEW per_user",
+        "2BP01",
+        "cannot drop materialized view per_user because other objects depend on it",
+        "",
+    ),
+    (
+        "INSERT INTO per_user VALUES (1, 2)",
+        "42809",
+        "cannot insert into materialized view \"per_user\"",
+        "per_user",
+    ),
+    (
+        "INSERT INTO users (id, nme) VALUES (1, 'a')",
+        "42703",
+        "column \"nme\" of relation \"users\" does not exist",
+        "nme",
+    ),
+    (
+        "INSERT INTO users (id, name) VALUES (1)",
+        "42601",
+        "INSERT has more target columns than expressions",
+        "",
+    ),
+    (
+        "INSERT INTO users (id) VALUES (1, 2)",
+        "42601",
+        "INSERT has more expressions than target columns",
+        "",
+    ),
+    (
+        "INSERT INTO users (id, id) VALUES (1, 2)",
+        "42701",
+        "column \"id\" specified more than once",
+        "",
+    ),
     (
         "INSERT INTO users (id, at) SELECT 1, true",
         "42804",
         "column \"at\" is of type timestamp without time zone but expression is of type boolean",
         "",
     ),
-    ("UPDATE users SET nme = 1", "42703", "column \"nme\" of relation \"users\" does not exist", "nme"),
-    ("UPDATE users SET age = true", "42804", "column \"age\" is of type integer but expression is of type boolean", ""),
+    (
+        "UPDATE users SET nme = 1",
+        "42703",
+        "column \"nme\" of relation \"users\" does not exist",
+        "nme",
+    ),
+    (
+        "UPDATE users SET age = true",
+        "42804",
+        "column \"age\" is of type integer but expression is of type boolean",
+        "",
+    ),
     ("DELETE FROM clicks", "42809", "cannot delete from source \"clicks\"", "clicks"),
     ("SELECT * FROM clicks", "0A000", "\"clicks\" is a source: it keeps no rows", "clicks"),
-    ("SELECT count(*) FROM users, orders FOR UPDATE", "0A000", "SELECT ... FOR UPDATE is only supported on the rows of a single table", ""),
-    ("CREATE MATERIALIZED VIEW v AS SELECT * FROM users LIMIT -3", "2201W", "LIMIT must not be negative", ""),
+    (
+        "SELECT count(*) FROM users, orders FOR UPDATE",
+        "0A000",
+        "SELECT ... FOR UPDATE is only supported on the rows of a single table",
+        "",
+    ),
+    (
+        "CREATE MATERIALIZED VIEW v AS SELECT * FROM users LIMIT -3",
+        "2201W",
+        "LIMIT must not be negative",
+        "",
+    ),
     (
         "CREATE MATERIALIZED VIEW v AS SELECT id FROM users FETCH FIRST 1 ROWS WITH TIES",
         "42601",
@@ -105,7 +200,12 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         "EMIT ON WINDOW CLOSE is not possible: no input of the query has a watermark",
         "",
     ),
-    ("CREATE SINK s FROM users WITH (connector = 'table')", "22023", "a sink needs a connector", ""),
+    (
+        "CREATE SINK s FROM users WITH (connector = 'table')",
+        "22023",
+        "a sink needs a connector",
+        "",
+    ),
     (
         "CREATE SINK s FROM users WITH (connector = 'kafka')",
         "22023",
@@ -118,7 +218,12 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         "column \"nope\" named in option \"primary_key\" does not exist",
         "",
     ),
-    ("CREATE SOURCE s (a INT) WITH (connector = 'kafka', connection = nope)", "42704", "connection \"nope\" does not exist", ""),
+    (
+        "CREATE SOURCE s (a INT) WITH (connector = 'kafka', connection = nope)",
+        "42704",
+        "connection \"nope\" does not exist",
+        "",
+    ),
     (
         "CREATE SOURCE s (a INT) WITH (connector = 'kafka', properties.sasl.password = SECRET nope)",
         "42704",
@@ -126,9 +231,19 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         "",
     ),
     ("ALTER SOURCE users SET (a = 'b')", "42809", "\"users\" is not a source", ""),
-    ("ALTER TABLE users SET source_rate_limit = 5", "42809", "table \"users\" has no connector", ""),
+    (
+        "ALTER TABLE users SET source_rate_limit = 5",
+        "42809",
+        "table \"users\" has no connector",
+        "",
+    ),
     ("SELECT length(age) FROM users", "42883", "function length(integer) does not exist", ""),
-    ("SELECT nvl(age, 1) FROM users", "42883", "function nvl(integer, integer) does not exist", "nvl"),
+    (
+        "SELECT nvl(age, 1) FROM users",
+        "42883",
+        "function nvl(integer, integer) does not exist",
+        "nvl",
+    ),
     ("SET SESSION AUTHORIZATION admin", "0A000", "SET SESSION AUTHORIZATION is not supported", ""),
     ("CREATE SCHEMA public", "42P06", "schema \"public\" already exists", ""),
     ("DROP SCHEMA nothing", "3F000", "schema \"nothing\" does not exist", ""),
@@ -147,8 +262,13 @@ fn bad_statements_get_what_postgres_gives() {
             }
             Err(e) => e,
         };
-        let place = error.position().map(|p| sql.chars().skip(p as usize - 1).collect::<String>()).unwrap_or_default();
-        if (error.sqlstate().0, error.message()) != (*code, *message) || (!at.is_empty() && !place.starts_with(at)) {
+        let place = error
+            .position()
+            .map(|p| sql.chars().skip(p as usize - 1).collect::<String>())
+            .unwrap_or_default();
+        if (error.sqlstate().0, error.message()) != (*code, *message)
+            || (!at.is_empty() && !place.starts_with(at))
+        {
             wrong.push(format!(
                 "{sql}\n   gives [{}] {} (detail {:?}) at \"{place}\"\n   not   [{code}] {message} at \"{at}\"",
                 error.sqlstate().0,
@@ -167,7 +287,10 @@ fn hints_name_what_was_meant() {
         ("SELECT * FROM user", "Perhaps you meant \"users\"."),
         ("SELECT nam FROM users", "Perhaps you meant to reference the column \"users.name\"."),
         ("SELECT coutn(*) FROM users", "Perhaps you meant \"count\"."),
-        ("SELECT frobnicate(1)", "No function matches the given name and argument types. You might need to add explicit type casts."),
+        (
+            "SELECT frobnicate(1)",
+            "No function matches the given name and argument types. You might need to add explicit type casts.",
+        ),
         ("DROP TABLE orders", "Use DROP ... CASCADE to drop the dependent objects too."),
         ("DROP TABLE per_user", "Use DROP MATERIALIZED VIEW to remove a materialized view."),
     ] {

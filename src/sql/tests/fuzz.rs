@@ -118,11 +118,13 @@ fn run(session: &PlannerFixture, text: &str) {
 
 #[test]
 fn token_soup_never_panics() {
-    let session = PlannerFixture::with("CREATE TABLE users (id INT PRIMARY KEY, name VARCHAR, age INT)");
+    let session =
+        PlannerFixture::with("CREATE TABLE users (id INT PRIMARY KEY, name VARCHAR, age INT)");
     // A fixed linear congruential series: the same cases in every run, a failing one is printed.
     let mut state = 0x2545_f491_4f6c_dd1d_u64;
     let mut pick = |n: usize| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state =
+            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) as usize % n
     };
     for case in 0..3000 {
@@ -145,14 +147,16 @@ fn token_soup_never_panics() {
             }
             words.join(" ")
         };
-        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(&session, &text)));
+        let result =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(&session, &text)));
         assert!(result.is_ok(), "case {case} panics: {text}");
     }
 }
 
 #[test]
 fn deep_nesting_is_refused() {
-    let session = PlannerFixture::with("CREATE TABLE users (id INT PRIMARY KEY, name VARCHAR, age INT)");
+    let session =
+        PlannerFixture::with("CREATE TABLE users (id INT PRIMARY KEY, name VARCHAR, age INT)");
     let n = 10_000;
     let deep = [
         format!("SELECT {}1{}", "(".repeat(n), ")".repeat(n)),

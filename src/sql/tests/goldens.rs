@@ -9,9 +9,12 @@ fn explain(sql: &str) -> String {
     let mut session = PlannerFixture::new();
     let mut out = String::new();
     for parsed in crate::parse(sql).unwrap_or_else(|e| panic!("{e:?}")) {
-        let bound = session.bind_parsed(&parsed, &[]).unwrap_or_else(|e| panic!("{e:?} in {}", parsed.text));
+        let bound = session
+            .bind_parsed(&parsed, &[])
+            .unwrap_or_else(|e| panic!("{e:?} in {}", parsed.text));
         if let BoundStatement::Explain { lines, .. } = &bound {
-            let _ = writeln!(out, "# {}", parsed.text.split_whitespace().collect::<Vec<_>>().join(" "));
+            let _ =
+                writeln!(out, "# {}", parsed.text.split_whitespace().collect::<Vec<_>>().join(" "));
             lines.iter().for_each(|l| {
                 let _ = writeln!(out, "{}", l.trim_end());
             });
@@ -25,7 +28,8 @@ fn explain(sql: &str) -> String {
 #[test]
 fn plans_are_as_blessed() {
     let folder = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("tests/planner");
-    let mut files: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|f| f.unwrap().path()).collect();
+    let mut files: Vec<_> =
+        std::fs::read_dir(&folder).unwrap().map(|f| f.unwrap().path()).collect();
     files.sort();
     assert!(files.len() >= 3, "the goldens are there");
     let mut wrong = Vec::new();
@@ -41,5 +45,9 @@ fn plans_are_as_blessed() {
             }
         }
     }
-    assert!(wrong.is_empty(), "plans changed; look at them and run with BLESS=1:\n{}", wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "plans changed; look at them and run with BLESS=1:\n{}",
+        wrong.join("\n")
+    );
 }

@@ -40,7 +40,11 @@ impl PlannerFixture {
         session
     }
 
-    pub(crate) fn bind_parsed(&self, parsed: &ParsedStatement, types: &[Option<DataType>]) -> Result<BoundStatement> {
+    pub(crate) fn bind_parsed(
+        &self,
+        parsed: &ParsedStatement,
+        types: &[Option<DataType>],
+    ) -> Result<BoundStatement> {
         let context = BindContext {
             catalog: &self.catalog,
             search_path: &self.path,
@@ -82,7 +86,8 @@ impl PlannerFixture {
                     let mut graph = graph.clone();
                     let first = self.next.table;
                     check_graph(&graph);
-                    let known = graph.renumber(id.into(), &mut self.next, |r| self.catalog.output_of(r));
+                    let known =
+                        graph.renumber(id.into(), &mut self.next, |r| self.catalog.output_of(r));
                     assert!(known, "the graph reads relations that exist");
                     if let Some(table) = &mut relation.table {
                         table.0 += first - 1;
@@ -105,7 +110,9 @@ impl PlannerFixture {
                             self.catalog.relations.retain(|id, _| !relations.contains(id));
                             self.catalog.jobs.retain(|id, _| !relations.contains(&(*id).into()));
                         }
-                        crate::statement::DdlStep::Change(eddyline_protocol::catalog::CatalogChange::CreateSchema(name)) => {
+                        crate::statement::DdlStep::Change(
+                            eddyline_protocol::catalog::CatalogChange::CreateSchema(name),
+                        ) => {
                             self.catalog.schemas.push(name.clone());
                         }
                         _ => {}
@@ -121,15 +128,25 @@ impl PlannerFixture {
 pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
     use eddyline_protocol::{Dispatch, EdgeFrom, FragmentHead, OperatorKind};
     let width = |from: &EdgeFrom| match from {
-        EdgeFrom::Fragment(f) => graph.fragments.iter().find(|x| x.id == *f).map(|f| f.output_schema().fields().len()),
+        EdgeFrom::Fragment(f) => {
+            graph.fragments.iter().find(|x| x.id == *f).map(|f| f.output_schema().fields().len())
+        }
         EdgeFrom::Relation(_) => None,
     };
     for edge in &graph.edges {
         if let Some(width) = width(&edge.from) {
-            assert!(edge.columns.iter().all(|c| *c < width), "edge {} has columns its sender has", edge.id);
+            assert!(
+                edge.columns.iter().all(|c| *c < width),
+                "edge {} has columns its sender has",
+                edge.id
+            );
         }
         if let Dispatch::Hash(columns) = &edge.dispatch {
-            assert!(columns.iter().all(|c| *c < edge.columns.len()), "edge {} hashes columns it has", edge.id);
+            assert!(
+                columns.iter().all(|c| *c < edge.columns.len()),
+                "edge {} hashes columns it has",
+                edge.id
+            );
         }
         assert!(graph.fragments.iter().any(|f| f.id == edge.to), "edge {} has a receiver", edge.id);
     }
@@ -142,25 +159,45 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
         }
         done.push(fragment.id);
         let mut schema = fragment.head_schema.clone();
-        let types = |s: &arrow::datatypes::Schema| s.fields().iter().map(|f| f.data_type().clone()).collect::<Vec<_>>();
+        let types = |s: &arrow::datatypes::Schema| {
+            s.fields().iter().map(|f| f.data_type().clone()).collect::<Vec<_>>()
+        };
         match &fragment.head {
             FragmentHead::Receive { edges } => {
                 for id in edges {
                     let edge = graph.edges.iter().find(|e| e.id == *id).expect("the edge exists");
                     if let EdgeFrom::Fragment(f) = edge.from {
-                        let sender = graph.fragments.iter().find(|x| x.id == f).expect("the sender exists").output_schema();
-                        let sent: Vec<_> = edge.columns.iter().map(|c| sender.field(*c).data_type().clone()).collect();
+                        let sender = graph
+                            .fragments
+                            .iter()
+                            .find(|x| x.id == f)
+                            .expect("the sender exists")
+                            .output_schema();
+                        let sent: Vec<_> = edge
+                            .columns
+                            .iter()
+                            .map(|c| sender.field(*c).data_type().clone())
+                            .collect();
                         assert_eq!(sent, types(&schema), "types over edge {id}");
                     }
                 }
             }
             FragmentHead::Join(join) => {
-                let both: Vec<_> = join.left.schema.fields().iter().chain(join.right.schema.fields()).cloned().collect();
-                let out: Vec<_> = join.output.iter().map(|c| both[*c].data_type().clone()).collect();
+                let both: Vec<_> = join
+                    .left
+                    .schema
+                    .fields()
+                    .iter()
+                    .chain(join.right.schema.fields())
+                    .cloned()
+                    .collect();
+                let out: Vec<_> =
+                    join.output.iter().map(|c| both[*c].data_type().clone()).collect();
                 assert_eq!(out, types(&schema), "join output");
                 if let Some(residual) = &join.residual {
                     let both = arrow::datatypes::Schema::new(both);
-                    let compiled = eddyline_expr::CompiledExpr::compile(&residual.bytes, &both).expect("the residual compiles");
+                    let compiled = eddyline_expr::CompiledExpr::compile(&residual.bytes, &both)
+                        .expect("the residual compiles");
                     assert_eq!(*compiled.data_type(), DataType::Boolean);
                 }
                 for side in [&join.left, &join.right] {
@@ -172,9 +209,15 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
             FragmentHead::Recursion(recursion) => {
                 let mut wanted = types(&schema);
                 wanted.push(DataType::Int64);
-                assert!(recursion.steps.last().is_none_or(|s| types(&s.schema) == wanted), "the recursive term gives rows of the result");
+                assert!(
+                    recursion.steps.last().is_none_or(|s| types(&s.schema) == wanted),
+                    "the recursive term gives rows of the result"
+                );
                 let state = graph.table(recursion.state).expect("the state table exists");
-                assert_eq!(state.schema.fields().len(), schema.fields().len() + 5 + usize::from(!recursion.distinct));
+                assert_eq!(
+                    state.schema.fields().len(),
+                    schema.fields().len() + 5 + usize::from(!recursion.distinct)
+                );
             }
             _ => {}
         }
@@ -183,12 +226,14 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                 OperatorKind::Project { exprs } => {
                     assert_eq!(exprs.len(), node.schema.fields().len());
                     for (expr, field) in exprs.iter().zip(node.schema.fields()) {
-                        let compiled = eddyline_expr::CompiledExpr::compile(&expr.bytes, &schema).expect("it compiles");
+                        let compiled = eddyline_expr::CompiledExpr::compile(&expr.bytes, &schema)
+                            .expect("it compiles");
                         assert_eq!(compiled.data_type(), field.data_type(), "{}", expr.text);
                     }
                 }
                 OperatorKind::Filter { predicate } => {
-                    let compiled = eddyline_expr::CompiledExpr::compile(&predicate.bytes, &schema).expect("it compiles");
+                    let compiled = eddyline_expr::CompiledExpr::compile(&predicate.bytes, &schema)
+                        .expect("it compiles");
                     assert_eq!(*compiled.data_type(), DataType::Boolean);
                 }
                 OperatorKind::HashAgg(agg) => {
@@ -207,7 +252,12 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                     };
                     let state = graph.table(rows.state).expect("the state table exists");
                     assert_eq!(state.schema.fields().len(), schema.fields().len() + 1);
-                    assert!(rows.partition.iter().eq(state.key_columns()[..rows.partition.len()].iter()) && rows.peers <= state.key.len());
+                    assert!(
+                        rows.partition
+                            .iter()
+                            .eq(state.key_columns()[..rows.partition.len()].iter())
+                            && rows.peers <= state.key.len()
+                    );
                 }
                 OperatorKind::Materialize(m) => {
                     let table = graph.table(m.table).expect("the table exists");
@@ -217,22 +267,41 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                     }
                 }
                 OperatorKind::GroupAgg(agg) => {
-                    assert_eq!(node.schema.fields().len(), agg.rows.partition.len() + agg.calls.len());
+                    assert_eq!(
+                        node.schema.fields().len(),
+                        agg.rows.partition.len() + agg.calls.len()
+                    );
                     assert_eq!(agg.global.is_some(), agg.rows.partition.is_empty());
                 }
-                OperatorKind::Expand(expand) => assert!(expand.lists.iter().all(|l| l.len() == node.schema.fields().len())),
-                OperatorKind::Unnest(u) => assert_eq!(u.columns.len() + usize::from(u.numbered), node.schema.fields().len()),
-                OperatorKind::AsOfJoin(join) => assert_eq!(node.schema.fields().len(), schema.fields().len() + join.values.len()),
+                OperatorKind::Expand(expand) => {
+                    assert!(expand.lists.iter().all(|l| l.len() == node.schema.fields().len()))
+                }
+                OperatorKind::Unnest(u) => assert_eq!(
+                    u.columns.len() + usize::from(u.numbered),
+                    node.schema.fields().len()
+                ),
+                OperatorKind::AsOfJoin(join) => assert_eq!(
+                    node.schema.fields().len(),
+                    schema.fields().len() + join.values.len()
+                ),
                 OperatorKind::Watermark(_)
                 | OperatorKind::LateRows(_)
                 | OperatorKind::DeriveWatermarks(_)
                 | OperatorKind::DynamicFilter(_) => {
                     assert_eq!(types(&node.schema), types(&schema));
                 }
-                OperatorKind::PartialAgg(agg) => assert!(agg.calls.iter().all(|call| call.multiset.is_none())),
-                OperatorKind::Embed(_) => assert_eq!(node.schema.fields().len(), schema.fields().len() + 1),
-                OperatorKind::FunctionCall(call) => assert!(call.arguments.iter().all(|column| *column < schema.fields().len())),
-                OperatorKind::History(_) => assert_eq!(node.schema.fields().len(), schema.fields().len() + 2),
+                OperatorKind::PartialAgg(agg) => {
+                    assert!(agg.calls.iter().all(|call| call.multiset.is_none()))
+                }
+                OperatorKind::Embed(_) => {
+                    assert_eq!(node.schema.fields().len(), schema.fields().len() + 1)
+                }
+                OperatorKind::FunctionCall(call) => {
+                    assert!(call.arguments.iter().all(|column| *column < schema.fields().len()))
+                }
+                OperatorKind::History(_) => {
+                    assert_eq!(node.schema.fields().len(), schema.fields().len() + 2)
+                }
                 OperatorKind::RowId | OperatorKind::Sink { .. } | OperatorKind::VectorIndex(_) => {}
             }
             schema = node.schema.clone();

@@ -30,15 +30,26 @@ fn nodes(graph: &FragmentGraph) -> Vec<&OperatorKind> {
 }
 
 fn mode(graph: &FragmentGraph) -> MaterializeMode {
-    nodes(graph).into_iter().find_map(|n| if let OperatorKind::Materialize(m) = n { Some(m.mode) } else { None }).expect("it materializes")
+    nodes(graph)
+        .into_iter()
+        .find_map(|n| if let OperatorKind::Materialize(m) = n { Some(m.mode) } else { None })
+        .expect("it materializes")
 }
 
 #[test]
 fn aggregation_after_a_join_on_the_same_key_needs_no_exchange() {
-    let (graph, _) = graph("SELECT a.x, a.s, count(*) AS n FROM a JOIN b ON a.x = b.x GROUP BY a.s, a.x");
-    let joined = graph.fragments.iter().find(|f| matches!(f.head, FragmentHead::Join(_))).expect("a join");
-    assert!(joined.chain.iter().any(|n| matches!(n.kind, OperatorKind::HashAgg(_))), "in the join's fragment");
-    assert!(joined.chain.iter().any(|n| matches!(n.kind, OperatorKind::Materialize(_))), "and materialized there");
+    let (graph, _) =
+        graph("SELECT a.x, a.s, count(*) AS n FROM a JOIN b ON a.x = b.x GROUP BY a.s, a.x");
+    let joined =
+        graph.fragments.iter().find(|f| matches!(f.head, FragmentHead::Join(_))).expect("a join");
+    assert!(
+        joined.chain.iter().any(|n| matches!(n.kind, OperatorKind::HashAgg(_))),
+        "in the join's fragment"
+    );
+    assert!(
+        joined.chain.iter().any(|n| matches!(n.kind, OperatorKind::Materialize(_))),
+        "and materialized there"
+    );
 }
 
 #[test]
@@ -56,18 +67,25 @@ fn sources_keep_min_and_max_without_values() {
         let (graph, _) = graph(query);
         nodes(&graph)
             .into_iter()
-            .find_map(|n| if let OperatorKind::HashAgg(a) = n { Some(a.as_ref().clone()) } else { None })
+            .find_map(|n| {
+                if let OperatorKind::HashAgg(a) = n { Some(a.as_ref().clone()) } else { None }
+            })
             .expect("an aggregate")
     };
     let source = agg("SELECT x, max(v) AS m, count(DISTINCT w) AS d FROM src GROUP BY x");
-    assert!(source.append_only && source.calls[0].multiset.is_none() && source.calls[1].multiset.is_some());
+    assert!(
+        source.append_only
+            && source.calls[0].multiset.is_none()
+            && source.calls[1].multiset.is_some()
+    );
     let table = agg("SELECT x, max(y) AS m FROM a GROUP BY x");
     assert!(!table.append_only && table.calls[0].multiset.is_some());
 }
 
 #[test]
 fn row_ids_are_made_only_where_a_key_is_needed() {
-    let has_row_id = |query: &str| nodes(&graph(query).0).iter().any(|n| matches!(n, OperatorKind::RowId));
+    let has_row_id =
+        |query: &str| nodes(&graph(query).0).iter().any(|n| matches!(n, OperatorKind::RowId));
     assert!(has_row_id("SELECT x FROM src"));
     assert!(!has_row_id("SELECT x, count(*) AS n FROM src GROUP BY x"));
     let (_, relation) = graph("SELECT x FROM src");
@@ -85,9 +103,17 @@ fn rows_that_may_repeat_are_counted() {
 #[test]
 fn outer_join_keys_and_padding() {
     let (graph, relation) = graph("SELECT a.s, b.z FROM a LEFT JOIN b ON a.id = b.id");
-    let join = graph.fragments.iter().find_map(|f| if let FragmentHead::Join(j) = &f.head { Some(j) } else { None }).expect("a join");
+    let join = graph
+        .fragments
+        .iter()
+        .find_map(|f| if let FragmentHead::Join(j) = &f.head { Some(j) } else { None })
+        .expect("a join");
     assert_eq!(join.kind, JoinKind::Left);
-    assert_eq!(relation.columns.iter().map(|c| c.name.as_str()).collect::<Vec<_>>(), ["s", "z", "_id"], "the left key alone is enough");
+    assert_eq!(
+        relation.columns.iter().map(|c| c.name.as_str()).collect::<Vec<_>>(),
+        ["s", "z", "_id"],
+        "the left key alone is enough"
+    );
     let (_, relation) = self::graph("SELECT a.s, b.z FROM a LEFT JOIN b ON a.x = b.x");
     assert_eq!(relation.key.len(), 2, "both keys are needed");
     assert!(relation.columns[3].nullable, "the right key may be padding");

@@ -19,7 +19,8 @@ impl DetachedSubquery {
     pub(super) fn keys(&self) -> Vec<Column> {
         let mut keys: Vec<Column> = Vec::new();
         for condition in &self.conditions {
-            let mut found: Vec<&Column> = condition.column_refs().into_iter().filter(|c| !keys.contains(c)).collect();
+            let mut found: Vec<&Column> =
+                condition.column_refs().into_iter().filter(|c| !keys.contains(c)).collect();
             found.sort_unstable();
             keys.extend(found.into_iter().cloned().collect::<Vec<_>>());
         }
@@ -29,11 +30,17 @@ impl DetachedSubquery {
     /// Whether each outer row decides the values of all keys.
     pub(super) fn binds(&self) -> bool {
         let binds = |condition: &Expr| {
-            let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq | Operator::IsNotDistinctFrom, right }) = condition else {
+            let Expr::BinaryExpr(BinaryExpr {
+                left,
+                op: Operator::Eq | Operator::IsNotDistinctFrom,
+                right,
+            }) = condition
+            else {
                 return false;
             };
             let is_key = |e: &Expr| matches!(e, Expr::Column(_));
-            (is_key(left) && right.column_refs().is_empty()) || (is_key(right) && left.column_refs().is_empty())
+            (is_key(left) && right.column_refs().is_empty())
+                || (is_key(right) && left.column_refs().is_empty())
         };
         self.conditions.iter().all(binds)
     }
@@ -43,7 +50,9 @@ impl DetachedSubquery {
 pub(super) fn own(expr: Expr, outer: &DFSchema) -> DfResult<Expr> {
     let own = expr.map_up(|e| {
         Ok(match e {
-            Expr::OuterReferenceColumn(_, c) if outer.has_column(&c) => Transformed::yes(Expr::Column(c)),
+            Expr::OuterReferenceColumn(_, c) if outer.has_column(&c) => {
+                Transformed::yes(Expr::Column(c))
+            }
             other => Transformed::no(other),
         })
     });
@@ -54,7 +63,10 @@ pub(super) fn own(expr: Expr, outer: &DFSchema) -> DfResult<Expr> {
 pub(super) fn from_inside(expr: Expr, outer: &DFSchema) -> DfResult<Expr> {
     let referring = expr.map_up(|e| {
         Ok(match e {
-            Expr::Column(c) => Transformed::yes(Expr::OuterReferenceColumn(outer.qualified_field_from_column(&c)?.1.clone(), c)),
+            Expr::Column(c) => Transformed::yes(Expr::OuterReferenceColumn(
+                outer.qualified_field_from_column(&c)?.1.clone(),
+                c,
+            )),
             other => Transformed::no(other),
         })
     });
@@ -106,7 +118,13 @@ impl Decorrelator {
     }
 
     /// [`Decorrelator::detach_with`] without expressions.
-    pub(super) fn detach(&mut self, plan: LogicalPlan, exprs: Vec<Expr>, outer: &OuterQuery, binding: bool) -> DfResult<DetachedSubquery> {
+    pub(super) fn detach(
+        &mut self,
+        plan: LogicalPlan,
+        exprs: Vec<Expr>,
+        outer: &OuterQuery,
+        binding: bool,
+    ) -> DfResult<DetachedSubquery> {
         Ok(self.detach_with(plan, exprs, outer, binding)?.0)
     }
 }

@@ -19,7 +19,9 @@ use datafusion::common::{Column, DFSchema, JoinType, Result as DfResult};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{Expr, Filter, Join, LogicalPlan, LogicalPlanBuilder, Projection, SubqueryAlias};
+use datafusion::logical_expr::{
+    Expr, Filter, Join, LogicalPlan, LogicalPlanBuilder, Projection, SubqueryAlias,
+};
 use detach::OuterQuery;
 use eddyline_expr::walk::WalkTree;
 use eddyline_types::{Error, SqlState};
@@ -30,7 +32,13 @@ pub(crate) use shared::SharedSubplan;
 
 /// Removes all subqueries from a plan. With `keep_constants`, uncorrelated scalar subqueries remain and are executed first.
 pub(crate) fn unnest(plan: LogicalPlan, keep_constants: bool) -> DfResult<LogicalPlan> {
-    let decorrelator = |shares_volatile| Decorrelator { keep_constants, shares_volatile, has_copied_volatile: false, made: 0, copied: 0 };
+    let decorrelator = |shares_volatile| Decorrelator {
+        keep_constants,
+        shares_volatile,
+        has_copied_volatile: false,
+        made: 0,
+        copied: 0,
+    };
     if keep_constants || !shared::is_volatile(&plan) {
         return decorrelator(false).plan(plan);
     }
@@ -41,10 +49,12 @@ pub(crate) fn unnest(plan: LogicalPlan, keep_constants: bool) -> DfResult<Logica
             return Ok(decorrelated);
         }
     }
-    let error = Error::unsupported("a volatile function in these correlated subqueries of a materialized view or sink is not supported");
-    Err(DataFusionError::External(Box::new(
-        error.with_hint("Declare it IMMUTABLE or STABLE, or call it in a materialized view of its own."),
-    )))
+    let error = Error::unsupported(
+        "a volatile function in these correlated subqueries of a materialized view or sink is not supported",
+    );
+    Err(DataFusionError::External(Box::new(error.with_hint(
+        "Declare it IMMUTABLE or STABLE, or call it in a materialized view of its own.",
+    ))))
 }
 
 const GENERATED_PREFIX: &str = "__sub";
@@ -64,11 +74,16 @@ struct Decorrelator {
 const MAX_COPIED: usize = 5_000;
 
 fn unsupported(what: &str) -> DataFusionError {
-    DataFusionError::External(Box::new(Error::unsupported(format!("{what} is not supported")).with_hint("Write it as a join.")))
+    DataFusionError::External(Box::new(
+        Error::unsupported(format!("{what} is not supported")).with_hint("Write it as a join."),
+    ))
 }
 
 fn is_subquery(expr: &Expr) -> bool {
-    matches!(expr, Expr::ScalarSubquery(_) | Expr::Exists(_) | Expr::InSubquery(_) | Expr::SetComparison(_))
+    matches!(
+        expr,
+        Expr::ScalarSubquery(_) | Expr::Exists(_) | Expr::InSubquery(_) | Expr::SetComparison(_)
+    )
 }
 
 fn has_subquery(expr: &Expr) -> bool {
@@ -108,11 +123,25 @@ fn filtered(plan: LogicalPlan, conditions: Vec<Expr>) -> DfResult<LogicalPlan> {
     }
 }
 
-fn join_on(left: LogicalPlan, right: LogicalPlan, kind: JoinType, conditions: Vec<Expr>) -> DfResult<LogicalPlan> {
+fn join_on(
+    left: LogicalPlan,
+    right: LogicalPlan,
+    kind: JoinType,
+    conditions: Vec<Expr>,
+) -> DfResult<LogicalPlan> {
     use datafusion::common::{JoinConstraint, NullEquality};
     let (left, right) = (Arc::new(left), Arc::new(right));
     let equality = NullEquality::NullEqualsNothing;
-    let join = Join::try_new(left, right, Vec::new(), conjunction(conditions), kind, JoinConstraint::On, equality, false)?;
+    let join = Join::try_new(
+        left,
+        right,
+        Vec::new(),
+        conjunction(conditions),
+        kind,
+        JoinConstraint::On,
+        equality,
+        false,
+    )?;
     Ok(LogicalPlan::Join(join))
 }
 
@@ -121,17 +150,26 @@ impl Decorrelator {
     fn count(&mut self, plan: &LogicalPlan) -> DfResult<()> {
         plan.apply_with_subqueries(|_| {
             self.copied += 1;
-            Ok(if self.copied > MAX_COPIED { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+            Ok(if self.copied > MAX_COPIED {
+                TreeNodeRecursion::Stop
+            } else {
+                TreeNodeRecursion::Continue
+            })
         })?;
         if self.copied > MAX_COPIED {
-            let error = Error::user(SqlState::STATEMENT_TOO_COMPLEX, "subqueries are nested too deeply");
-            return Err(DataFusionError::External(Box::new(error.with_hint("Write some of them as joins, or as views."))));
+            let error =
+                Error::user(SqlState::STATEMENT_TOO_COMPLEX, "subqueries are nested too deeply");
+            return Err(DataFusionError::External(Box::new(
+                error.with_hint("Write some of them as joins, or as views."),
+            )));
         }
         Ok(())
     }
 
     fn outer(&self, plan: LogicalPlan) -> DfResult<OuterQuery> {
-        let is_shared = self.shares_volatile && shared::is_volatile(&plan) && !any_expression(&plan, &mut |e| e.contains_outer())?;
+        let is_shared = self.shares_volatile
+            && shared::is_volatile(&plan)
+            && !any_expression(&plan, &mut |e| e.contains_outer())?;
         Ok(OuterQuery::from(if is_shared { shared::shared(plan) } else { plan }))
     }
 
@@ -192,7 +230,9 @@ impl Decorrelator {
         let mut constant = true;
         expr.for_each(|e| {
             constant &= match e {
-                Expr::ScalarSubquery(s) => !any_expression(&s.subquery, &mut |e| e.contains_outer() || has_subquery(e))?,
+                Expr::ScalarSubquery(s) => {
+                    !any_expression(&s.subquery, &mut |e| e.contains_outer() || has_subquery(e))?
+                }
                 other => !is_subquery(other),
             };
             Ok(if constant { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
@@ -202,7 +242,8 @@ impl Decorrelator {
 
     fn filter(&mut self, filter: Filter) -> DfResult<LogicalPlan> {
         let shown = filter.input.schema().columns();
-        let (with, plain): (Vec<_>, Vec<_>) = split_conjunction_owned(filter.predicate).into_iter().partition(has_subquery);
+        let (with, plain): (Vec<_>, Vec<_>) =
+            split_conjunction_owned(filter.predicate).into_iter().partition(has_subquery);
         let mut input = self.outer(filtered(Arc::unwrap_or_clone(filter.input), plain)?)?;
         let mut rest = Vec::new();
         for condition in with {
@@ -215,12 +256,17 @@ impl Decorrelator {
     fn join_conditions(&mut self, join: Join) -> DfResult<LogicalPlan> {
         let shown = join.schema.columns();
         let equalities = join.on.into_iter().map(|(l, r)| l.eq(r));
-        let (with, mut plain): (Vec<_>, Vec<_>) =
-            equalities.chain(join.filter.into_iter().flat_map(split_conjunction_owned)).partition(has_subquery);
-        let (mut left, mut right) = (self.outer(Arc::unwrap_or_clone(join.left))?, self.outer(Arc::unwrap_or_clone(join.right))?);
+        let (with, mut plain): (Vec<_>, Vec<_>) = equalities
+            .chain(join.filter.into_iter().flat_map(split_conjunction_owned))
+            .partition(has_subquery);
+        let (mut left, mut right) = (
+            self.outer(Arc::unwrap_or_clone(join.left))?,
+            self.outer(Arc::unwrap_or_clone(join.right))?,
+        );
         if join.join_type == JoinType::Inner {
             let joined = join_on(left.plan, right.plan, JoinType::Inner, plain)?;
-            let predicate = conjunction(with).ok_or_else(|| DataFusionError::Internal("a join lost its conditions".into()))?;
+            let predicate = conjunction(with)
+                .ok_or_else(|| DataFusionError::Internal("a join lost its conditions".into()))?;
             return only(self.filter(Filter::try_new(predicate, Arc::new(joined))?)?, &shown);
         }
         for condition in with {
@@ -241,7 +287,9 @@ impl Decorrelator {
                 Ok(TreeNodeRecursion::Continue)
             })?;
             if of_left && of_right {
-                return Err(unsupported("a subquery over both sides in the condition of an outer join"));
+                return Err(unsupported(
+                    "a subquery over both sides in the condition of an outer join",
+                ));
             }
             plain.push(self.value(condition, if of_left { &mut left } else { &mut right })?);
         }
@@ -254,8 +302,15 @@ impl Decorrelator {
         let left = self.outer(Arc::unwrap_or_clone(join.left))?;
         let columns = right.schema().columns();
         let detached = self.detach(right, Vec::new(), &left, false)?;
-        let mut conditions: Vec<Expr> = join.on.into_iter().map(|(l, r)| l.eq(r)).chain(join.filter).collect();
-        conditions.extend(detached.conditions.into_iter().map(|c| detach::own(c, left.schema())).collect::<DfResult<Vec<_>>>()?);
+        let mut conditions: Vec<Expr> =
+            join.on.into_iter().map(|(l, r)| l.eq(r)).chain(join.filter).collect();
+        conditions.extend(
+            detached
+                .conditions
+                .into_iter()
+                .map(|c| detach::own(c, left.schema()))
+                .collect::<DfResult<Vec<_>>>()?,
+        );
         let kept: Vec<Column> = detached.plan.schema().columns();
         debug_assert!(columns.iter().all(|c| kept.contains(c)));
         only(join_on(left.plan, detached.plan, join.join_type, conditions)?, &shown)
@@ -267,11 +322,16 @@ fn lateral(plan: &LogicalPlan) -> DfResult<Option<LogicalPlan>> {
     Ok(match plan {
         LogicalPlan::Subquery(s) => Some(s.subquery.as_ref().clone()),
         LogicalPlan::SubqueryAlias(a) => match lateral(&a.input)? {
-            Some(input) => Some(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(Arc::new(input), a.alias.clone())?)),
+            Some(input) => Some(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(
+                Arc::new(input),
+                a.alias.clone(),
+            )?)),
             None => None,
         },
         LogicalPlan::Projection(p) => match lateral(&p.input)? {
-            Some(input) => Some(LogicalPlan::Projection(Projection::try_new(p.expr.clone(), Arc::new(input))?)),
+            Some(input) => {
+                Some(LogicalPlan::Projection(Projection::try_new(p.expr.clone(), Arc::new(input))?))
+            }
             None => None,
         },
         _ => None,

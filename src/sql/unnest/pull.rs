@@ -6,44 +6,74 @@ use super::{Decorrelator, any_expression, filtered, refers};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, Result as DfResult};
 use datafusion::logical_expr::utils::split_conjunction_owned;
-use datafusion::logical_expr::{Aggregate, BinaryExpr, Distinct, Expr, Join, Limit, LogicalPlan, Operator, Projection, Sort};
+use datafusion::logical_expr::{
+    Aggregate, BinaryExpr, Distinct, Expr, Join, Limit, LogicalPlan, Operator, Projection, Sort,
+};
 use eddyline_expr::walk::WalkTree;
 use std::sync::Arc;
 
 impl Decorrelator {
     /// `None` if an outer reference cannot be pulled up.
-    pub(super) fn pull(&mut self, plan: &LogicalPlan, outer: &DFSchema) -> DfResult<Option<DetachedSubquery>> {
+    pub(super) fn pull(
+        &mut self,
+        plan: &LogicalPlan,
+        outer: &DFSchema,
+    ) -> DfResult<Option<DetachedSubquery>> {
         if !any_expression(plan, &mut |e| refers(e, outer))? {
             return Ok(Some(DetachedSubquery { plan: plan.clone(), conditions: Vec::new() }));
         }
         let free = |exprs: &[Expr]| !exprs.iter().any(|e| refers(e, outer));
         Ok(match plan {
             LogicalPlan::Filter(filter) => match self.pull(&filter.input, outer)? {
-                Some(below) => Some(self.pull_conditions(below, split_conjunction_owned(filter.predicate.clone()), outer)?),
+                Some(below) => Some(self.pull_conditions(
+                    below,
+                    split_conjunction_owned(filter.predicate.clone()),
+                    outer,
+                )?),
                 None => None,
             },
-            LogicalPlan::Projection(p) if free(&p.expr) => self.pull(&p.input, outer)?.map(|b| project(b, p.expr.clone())).transpose()?,
+            LogicalPlan::Projection(p) if free(&p.expr) => {
+                self.pull(&p.input, outer)?.map(|b| project(b, p.expr.clone())).transpose()?
+            }
             LogicalPlan::SubqueryAlias(a) => {
                 let renamed = a.input.schema().columns().into_iter().zip(a.schema.iter());
-                let exprs = renamed.map(|(c, (q, f))| Expr::Column(c).alias_qualified(q.cloned(), f.name())).collect();
+                let exprs = renamed
+                    .map(|(c, (q, f))| Expr::Column(c).alias_qualified(q.cloned(), f.name()))
+                    .collect();
                 self.pull(&a.input, outer)?.map(|b| project(b, exprs)).transpose()?
             }
-            LogicalPlan::Sort(sort) if sort.fetch.is_none() && sort.expr.iter().all(|e| !refers(&e.expr, outer)) => {
+            LogicalPlan::Sort(sort)
+                if sort.fetch.is_none() && sort.expr.iter().all(|e| !refers(&e.expr, outer)) =>
+            {
                 self.pull(&sort.input, outer)?.map(|below| {
-                    let sort = Sort { expr: sort.expr.clone(), input: Arc::new(below.plan), fetch: None };
+                    let sort =
+                        Sort { expr: sort.expr.clone(), input: Arc::new(below.plan), fetch: None };
                     DetachedSubquery { plan: LogicalPlan::Sort(sort), conditions: below.conditions }
                 })
             }
             LogicalPlan::Limit(limit) => self.pull_limit(limit, outer)?,
-            LogicalPlan::Distinct(Distinct::All(input)) => self.pull(input, outer)?.filter(DetachedSubquery::binds).map(|below| {
-                let plan = LogicalPlan::Distinct(Distinct::All(Arc::new(below.plan)));
-                DetachedSubquery { plan, conditions: below.conditions }
-            }),
-            LogicalPlan::Aggregate(a) if is_plain_group(a) && free(&a.group_expr) && free(&a.aggr_expr) => {
+            LogicalPlan::Distinct(Distinct::All(input)) => {
+                self.pull(input, outer)?.filter(DetachedSubquery::binds).map(|below| {
+                    let plan = LogicalPlan::Distinct(Distinct::All(Arc::new(below.plan)));
+                    DetachedSubquery { plan, conditions: below.conditions }
+                })
+            }
+            LogicalPlan::Aggregate(a)
+                if is_plain_group(a) && free(&a.group_expr) && free(&a.aggr_expr) =>
+            {
                 match self.pull(&a.input, outer)?.filter(DetachedSubquery::binds) {
                     Some(below) => {
-                        let group = a.group_expr.iter().cloned().chain(below.keys().into_iter().map(Expr::Column)).collect();
-                        let plan = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(below.plan), group, a.aggr_expr.clone())?);
+                        let group = a
+                            .group_expr
+                            .iter()
+                            .cloned()
+                            .chain(below.keys().into_iter().map(Expr::Column))
+                            .collect();
+                        let plan = LogicalPlan::Aggregate(Aggregate::try_new(
+                            Arc::new(below.plan),
+                            group,
+                            a.aggr_expr.clone(),
+                        )?);
                         Some(DetachedSubquery { plan, conditions: below.conditions })
                     }
                     None => None,
@@ -56,8 +86,14 @@ impl Decorrelator {
     }
 
     /// Applies uncorrelated conditions as a filter and pulls correlated ones further up.
-    fn pull_conditions(&mut self, below: DetachedSubquery, conditions: Vec<Expr>, outer: &DFSchema) -> DfResult<DetachedSubquery> {
-        let (correlated, own): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|c| refers(c, outer));
+    fn pull_conditions(
+        &mut self,
+        below: DetachedSubquery,
+        conditions: Vec<Expr>,
+        outer: &DFSchema,
+    ) -> DfResult<DetachedSubquery> {
+        let (correlated, own): (Vec<_>, Vec<_>) =
+            conditions.into_iter().partition(|c| refers(c, outer));
         let plan = filtered(below.plan, own)?;
         let mut exposed: Vec<(Expr, String)> = Vec::new();
         let mut pulled = below.conditions;
@@ -85,15 +121,20 @@ impl Decorrelator {
         let compared = match condition {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(op) => {
                 let (left, right) = match (is_inner(&left), is_inner(&right)) {
-                    (true, false) if right.column_refs().is_empty() => (Box::new(named(*left)), right),
-                    (false, true) if left.column_refs().is_empty() => (left, Box::new(named(*right))),
+                    (true, false) if right.column_refs().is_empty() => {
+                        (Box::new(named(*left)), right)
+                    }
+                    (false, true) if left.column_refs().is_empty() => {
+                        (left, Box::new(named(*right)))
+                    }
                     _ => (left, right),
                 };
                 Expr::BinaryExpr(BinaryExpr { left, op, right })
             }
             other => other,
         };
-        let is_made = |c: &Column| c.relation.is_none() && c.name.starts_with(super::GENERATED_PREFIX);
+        let is_made =
+            |c: &Column| c.relation.is_none() && c.name.starts_with(super::GENERATED_PREFIX);
         let mapped = compared.map_up(|e| {
             Ok(match e {
                 Expr::Column(c) if !is_made(&c) => Transformed::yes(named(Expr::Column(c))),
@@ -103,7 +144,11 @@ impl Decorrelator {
         Ok(mapped?.data)
     }
 
-    fn pull_limit(&mut self, limit: &Limit, outer: &DFSchema) -> DfResult<Option<DetachedSubquery>> {
+    fn pull_limit(
+        &mut self,
+        limit: &Limit,
+        outer: &DFSchema,
+    ) -> DfResult<Option<DetachedSubquery>> {
         if let Some(plan) = below_projection(limit)? {
             return self.pull(&plan, outer);
         }
@@ -114,7 +159,9 @@ impl Decorrelator {
         if order.iter().any(|e| refers(&e.expr, outer)) {
             return Ok(None);
         }
-        let Some(below) = self.pull(input, outer)?.filter(DetachedSubquery::binds) else { return Ok(None) };
+        let Some(below) = self.pull(input, outer)?.filter(DetachedSubquery::binds) else {
+            return Ok(None);
+        };
         let keys = below.keys().into_iter().map(Expr::Column).collect();
         let plan = ranked(self, below.plan, keys, order, limit)?;
         Ok(Some(DetachedSubquery { plan, conditions: below.conditions }))
@@ -124,18 +171,33 @@ impl Decorrelator {
         let in_conditions = join.on.iter().any(|(l, r)| refers(l, outer) || refers(r, outer));
         let in_filter = join.filter.as_ref().is_some_and(|f| refers(f, outer));
         if join.join_type == JoinType::Inner && !in_conditions {
-            let (Some(left), Some(right)) = (self.pull(&join.left, outer)?, self.pull(&join.right, outer)?) else { return Ok(None) };
+            let (Some(left), Some(right)) =
+                (self.pull(&join.left, outer)?, self.pull(&join.right, outer)?)
+            else {
+                return Ok(None);
+            };
             let filter = join.filter.clone().filter(|_| !in_filter);
             let plan = rejoined(join, left.plan, right.plan, filter)?;
             let conditions = left.conditions.into_iter().chain(right.conditions).collect();
             let joined = DetachedSubquery { plan, conditions };
             return match join.filter.clone().filter(|_| in_filter) {
-                Some(filter) => Ok(Some(self.pull_conditions(joined, split_conjunction_owned(filter), outer)?)),
+                Some(filter) => Ok(Some(self.pull_conditions(
+                    joined,
+                    split_conjunction_owned(filter),
+                    outer,
+                )?)),
                 None => Ok(Some(joined)),
             };
         }
-        let left_decides = matches!(join.join_type, JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark);
-        if !left_decides || in_conditions || in_filter || any_expression(&join.right, &mut |e| refers(e, outer))? {
+        let left_decides = matches!(
+            join.join_type,
+            JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark
+        );
+        if !left_decides
+            || in_conditions
+            || in_filter
+            || any_expression(&join.right, &mut |e| refers(e, outer))?
+        {
             return Ok(None);
         }
         let Some(left) = self.pull(&join.left, outer)? else { return Ok(None) };
@@ -145,21 +207,48 @@ impl Decorrelator {
 }
 
 /// The same join of other inputs.
-pub(super) fn rejoined(join: &Join, left: LogicalPlan, right: LogicalPlan, filter: Option<Expr>) -> DfResult<LogicalPlan> {
+pub(super) fn rejoined(
+    join: &Join,
+    left: LogicalPlan,
+    right: LogicalPlan,
+    filter: Option<Expr>,
+) -> DfResult<LogicalPlan> {
     let (left, right) = (Arc::new(left), Arc::new(right));
     let (constraint, equality) = (join.join_constraint, join.null_equality);
-    Ok(LogicalPlan::Join(Join::try_new(left, right, join.on.clone(), filter, join.join_type, constraint, equality, join.null_aware)?))
+    Ok(LogicalPlan::Join(Join::try_new(
+        left,
+        right,
+        join.on.clone(),
+        filter,
+        join.join_type,
+        constraint,
+        equality,
+        join.null_aware,
+    )?))
 }
 
 fn is_comparison(op: Operator) -> bool {
     use Operator as O;
-    matches!(op, O::Eq | O::NotEq | O::Lt | O::LtEq | O::Gt | O::GtEq | O::IsDistinctFrom | O::IsNotDistinctFrom)
+    matches!(
+        op,
+        O::Eq
+            | O::NotEq
+            | O::Lt
+            | O::LtEq
+            | O::Gt
+            | O::GtEq
+            | O::IsDistinctFrom
+            | O::IsNotDistinctFrom
+    )
 }
 
 /// A projection that keeps what the conditions need.
 fn project(below: DetachedSubquery, exprs: Vec<Expr>) -> DfResult<DetachedSubquery> {
     let keys = below.keys().into_iter().map(Expr::Column);
-    let plan = LogicalPlan::Projection(Projection::try_new(exprs.into_iter().chain(keys).collect(), Arc::new(below.plan))?);
+    let plan = LogicalPlan::Projection(Projection::try_new(
+        exprs.into_iter().chain(keys).collect(),
+        Arc::new(below.plan),
+    )?);
     Ok(DetachedSubquery { plan, conditions: below.conditions })
 }
 

@@ -12,14 +12,21 @@ use std::sync::Arc;
 pub(crate) fn below_projection(limit: &Limit) -> DfResult<Option<LogicalPlan>> {
     let LogicalPlan::Projection(p) = limit.input.as_ref() else { return Ok(None) };
     let limit = LogicalPlan::Limit(Limit { input: p.input.clone(), ..limit.clone() });
-    Ok(Some(LogicalPlan::Projection(Projection::try_new_with_schema(p.expr.clone(), Arc::new(limit), p.schema.clone())?)))
+    Ok(Some(LogicalPlan::Projection(Projection::try_new_with_schema(
+        p.expr.clone(),
+        Arc::new(limit),
+        p.schema.clone(),
+    )?)))
 }
 
 /// OFFSET plus LIMIT. The sum saturates, since a client may write the largest `bigint` for "no limit".
 pub(crate) fn last_rank(skip: Expr, fetch: Expr) -> DfResult<Expr> {
     match (skip.as_literal(), fetch.as_literal()) {
-        (Some(ScalarValue::Int64(Some(skip))), Some(ScalarValue::Int64(Some(fetch)))) => Ok(lit(skip.saturating_add(*fetch))),
-        _ => when(fetch.clone().gt(lit(i64::MAX) - skip.clone()), lit(i64::MAX)).otherwise(skip + fetch),
+        (Some(ScalarValue::Int64(Some(skip))), Some(ScalarValue::Int64(Some(fetch)))) => {
+            Ok(lit(skip.saturating_add(*fetch)))
+        }
+        _ => when(fetch.clone().gt(lit(i64::MAX) - skip.clone()), lit(i64::MAX))
+            .otherwise(skip + fetch),
     }
 }
 

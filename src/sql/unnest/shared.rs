@@ -11,7 +11,9 @@ use std::sync::Arc;
 pub(crate) struct SharedSubplan(pub LogicalPlan);
 
 pub(super) fn is_volatile(plan: &LogicalPlan) -> bool {
-    crate::routines::plan_calls(plan, |routine| routine.definition.volatility == FunctionVolatility::Volatile)
+    crate::routines::plan_calls(plan, |routine| {
+        routine.definition.volatility == FunctionVolatility::Volatile
+    })
 }
 
 pub(super) fn shared(plan: LogicalPlan) -> LogicalPlan {

@@ -9,7 +9,8 @@ use datafusion::error::DataFusionError;
 use datafusion::logical_expr::expr::{Case, SetQuantifier};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{
-    Aggregate, BinaryExpr, Distinct, Expr, ExprSchemable, Limit, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery, lit,
+    Aggregate, BinaryExpr, Distinct, Expr, ExprSchemable, Limit, LogicalPlan, LogicalPlanBuilder,
+    Operator, Projection, Subquery, lit,
 };
 use eddyline_expr::walk::WalkTree;
 use eddyline_expr::{registry, scalar_subquery};
@@ -25,7 +26,8 @@ fn not(expr: Expr, negated: bool) -> Expr {
 }
 
 fn call_of(name: &str, argument: Expr) -> DfResult<Expr> {
-    let function = registry::aggregate(name).ok_or_else(|| DataFusionError::Internal(format!("{name} is not registered")))?;
+    let function = registry::aggregate(name)
+        .ok_or_else(|| DataFusionError::Internal(format!("{name} is not registered")))?;
     Ok(function.call(vec![argument]))
 }
 
@@ -33,7 +35,10 @@ fn call_of(name: &str, argument: Expr) -> DfResult<Expr> {
 fn output(plan: &LogicalPlan) -> DfResult<Expr> {
     match plan.schema().columns().as_slice() {
         [one] => Ok(Expr::Column(one.clone())),
-        _ => Err(DataFusionError::External(Box::new(Error::user(SqlState::SYNTAX_ERROR, "subquery must return only one column")))),
+        _ => Err(DataFusionError::External(Box::new(Error::user(
+            SqlState::SYNTAX_ERROR,
+            "subquery must return only one column",
+        )))),
     }
 }
 
@@ -54,7 +59,8 @@ impl Decorrelator {
                     let plan = self.plan(Arc::unwrap_or_clone(e.subquery.subquery))?;
                     let rows = ExistsPlans::of(plan)?;
                     let found = self.any_row(rows.equal, input)?;
-                    let unknown = rows.not_unequal.map(|rows| self.any_row(rows, input)).transpose()?;
+                    let unknown =
+                        rows.not_unequal.map(|rows| self.any_row(rows, input)).transpose()?;
                     not(three_valued(found, unknown), e.negated)
                 }
                 Expr::SetComparison(s) => {
@@ -69,7 +75,12 @@ impl Decorrelator {
     }
 
     /// Turns a WHERE condition into a semi or anti join if possible. Otherwise returns the remaining predicate.
-    pub(super) fn condition(&mut self, expr: Expr, negated: bool, input: &mut OuterQuery) -> DfResult<Option<Expr>> {
+    pub(super) fn condition(
+        &mut self,
+        expr: Expr,
+        negated: bool,
+        input: &mut OuterQuery,
+    ) -> DfResult<Option<Expr>> {
         match expr {
             Expr::Not(inner) => self.condition(*inner, !negated, input),
             Expr::Exists(e) => {
@@ -80,7 +91,12 @@ impl Decorrelator {
                 if detached.conditions.is_empty() {
                     return Ok(Some(not(self.any_row(detached.plan, input)?, negated)));
                 }
-                self.join(input, detached, Vec::new(), if negated { JoinType::LeftAnti } else { JoinType::LeftSemi })?;
+                self.join(
+                    input,
+                    detached,
+                    Vec::new(),
+                    if negated { JoinType::LeftAnti } else { JoinType::LeftSemi },
+                )?;
                 Ok(None)
             }
             Expr::SetComparison(s) => {
@@ -93,10 +109,20 @@ impl Decorrelator {
         }
     }
 
-    fn membership(&mut self, of: AnyComparison, negated: bool, input: &mut OuterQuery) -> DfResult<Option<Expr>> {
+    fn membership(
+        &mut self,
+        of: AnyComparison,
+        negated: bool,
+        input: &mut OuterQuery,
+    ) -> DfResult<Option<Expr>> {
         let unknown = if negated { self.may_be_unknown(&of, input)? } else { None };
         let detached = self.matching(&of, input)?;
-        self.join(input, detached, Vec::new(), if negated { JoinType::LeftAnti } else { JoinType::LeftSemi })?;
+        self.join(
+            input,
+            detached,
+            Vec::new(),
+            if negated { JoinType::LeftAnti } else { JoinType::LeftSemi },
+        )?;
         Ok(unknown.map(|u| Expr::Not(Box::new(u))))
     }
 
@@ -117,7 +143,11 @@ impl Decorrelator {
     }
 
     /// Whether a comparison with some row is NULL: a row with NULL is there, or the left side is NULL and there is any row. `None`: never.
-    fn may_be_unknown(&mut self, of: &AnyComparison, input: &mut OuterQuery) -> DfResult<Option<Expr>> {
+    fn may_be_unknown(
+        &mut self,
+        of: &AnyComparison,
+        input: &mut OuterQuery,
+    ) -> DfResult<Option<Expr>> {
         let right = output(&of.plan)?;
         let mut either = Vec::new();
         if of.left.nullable(input.schema())? {
@@ -137,12 +167,22 @@ impl Decorrelator {
             return self.mark(input, detached);
         }
         // The subquery is uncorrelated. If it is executed first, one row suffices.
-        let limit = |input| LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(1i64))), input: Arc::new(input) });
+        let limit = |input| {
+            LogicalPlan::Limit(Limit {
+                skip: None,
+                fetch: Some(Box::new(lit(1i64))),
+                input: Arc::new(input),
+            })
+        };
         let stays = self.stays(&detached.plan)?;
         let rows = if stays { limit(detached.plan) } else { detached.plan };
-        let count = Aggregate::try_new(Arc::new(rows), Vec::new(), vec![call_of("count", lit(1i64))?])?;
-        let subquery =
-            Subquery { subquery: Arc::new(LogicalPlan::Aggregate(count)), outer_ref_columns: Vec::new(), spans: Default::default() };
+        let count =
+            Aggregate::try_new(Arc::new(rows), Vec::new(), vec![call_of("count", lit(1i64))?])?;
+        let subquery = Subquery {
+            subquery: Arc::new(LogicalPlan::Aggregate(count)),
+            outer_ref_columns: Vec::new(),
+            spans: Default::default(),
+        };
         Ok(self.scalar(subquery, input)?.gt(lit(0i64)))
     }
 
@@ -155,7 +195,11 @@ impl Decorrelator {
         let plan = self.plan(Arc::unwrap_or_clone(subquery.subquery))?;
         let value = output(&plan)?;
         if self.stays(&plan)? {
-            return Ok(Expr::ScalarSubquery(Subquery { subquery: Arc::new(plan), outer_ref_columns: Vec::new(), spans: subquery.spans }));
+            return Ok(Expr::ScalarSubquery(Subquery {
+                subquery: Arc::new(plan),
+                outer_ref_columns: Vec::new(),
+                spans: subquery.spans,
+            }));
         }
         if let Some((aggregate, value)) = over_aggregate(&plan, value.clone())? {
             return self.aggregated(aggregate, value, input);
@@ -167,8 +211,12 @@ impl Decorrelator {
         let keys = detached.keys().into_iter().map(Expr::Column).collect();
         let calls = vec![call_of("count", lit(1i64))?, call_of("min", value)?];
         let group = Aggregate::try_new(Arc::new(detached.plan), keys, calls)?;
-        let columns: Vec<Expr> = group.schema.columns().into_iter().rev().take(2).rev().map(Expr::Column).collect();
-        let detached = DetachedSubquery { plan: LogicalPlan::Aggregate(group), conditions: detached.conditions };
+        let columns: Vec<Expr> =
+            group.schema.columns().into_iter().rev().take(2).rev().map(Expr::Column).collect();
+        let detached = DetachedSubquery {
+            plan: LogicalPlan::Aggregate(group),
+            conditions: detached.conditions,
+        };
         let kind = if detached.conditions.is_empty() { JoinType::Inner } else { JoinType::Left };
         let value = scalar_subquery::function().call(self.join(input, detached, columns, kind)?);
         nested
@@ -178,17 +226,38 @@ impl Decorrelator {
     }
 
     /// A value over ungrouped aggregates. Outer rows without a group use the aggregates' values for empty input.
-    fn aggregated(&mut self, aggregate: Aggregate, value: Expr, input: &mut OuterQuery) -> DfResult<Expr> {
+    fn aggregated(
+        &mut self,
+        aggregate: Aggregate,
+        value: Expr,
+        input: &mut OuterQuery,
+    ) -> DfResult<Expr> {
         let shown: Vec<Column> = aggregate.schema.columns();
-        let (detached, calls) = self.detach_with(Arc::unwrap_or_clone(aggregate.input), aggregate.aggr_expr, input, true)?;
+        let (detached, calls) = self.detach_with(
+            Arc::unwrap_or_clone(aggregate.input),
+            aggregate.aggr_expr,
+            input,
+            true,
+        )?;
         let keys: Vec<Expr> = detached.keys().into_iter().map(Expr::Column).collect();
         let first = keys.len();
         let group = Aggregate::try_new(Arc::new(detached.plan), keys, calls.clone())?;
         let columns = group.schema.columns().into_iter().skip(first).map(Expr::Column).collect();
-        let detached = DetachedSubquery { plan: LogicalPlan::Aggregate(group), conditions: detached.conditions };
+        let detached = DetachedSubquery {
+            plan: LogicalPlan::Aggregate(group),
+            conditions: detached.conditions,
+        };
         let always = detached.conditions.is_empty();
-        let joined = self.join(input, detached, columns, if always { JoinType::Inner } else { JoinType::Left })?;
-        let found = joined.into_iter().zip(&calls).map(|(c, call)| if always { Ok(c) } else { counted(c, call) });
+        let joined = self.join(
+            input,
+            detached,
+            columns,
+            if always { JoinType::Inner } else { JoinType::Left },
+        )?;
+        let found = joined
+            .into_iter()
+            .zip(&calls)
+            .map(|(c, call)| if always { Ok(c) } else { counted(c, call) });
         let found = found.collect::<DfResult<Vec<_>>>()?;
         let value = value.map_up(|e| {
             Ok(match &e {
@@ -206,16 +275,24 @@ impl Decorrelator {
     fn mark(&mut self, input: &mut OuterQuery, detached: DetachedSubquery) -> DfResult<Expr> {
         self.join(input, detached, Vec::new(), JoinType::LeftMark)?;
         let last = input.schema().columns().pop();
-        last.map(Expr::Column).ok_or_else(|| DataFusionError::Internal("a mark join has no mark".into()))
+        last.map(Expr::Column)
+            .ok_or_else(|| DataFusionError::Internal("a mark join has no mark".into()))
     }
 
     /// Joins the outer query with a detached subquery. Returns `wanted` as columns of the result.
-    fn join(&mut self, input: &mut OuterQuery, detached: DetachedSubquery, wanted: Vec<Expr>, kind: JoinType) -> DfResult<Vec<Expr>> {
+    fn join(
+        &mut self,
+        input: &mut OuterQuery,
+        detached: DetachedSubquery,
+        wanted: Vec<Expr>,
+        kind: JoinType,
+    ) -> DfResult<Vec<Expr>> {
         let alias = self.name();
         let keys = detached.keys();
         let column = |i: usize| Column::new(Some(alias.clone()), format!("c{i}"));
         let named = keys.iter().cloned().map(Expr::Column).chain(wanted).enumerate();
-        let mut exprs: Vec<Expr> = named.map(|(i, e)| e.alias_qualified(Some(alias.clone()), format!("c{i}"))).collect();
+        let mut exprs: Vec<Expr> =
+            named.map(|(i, e)| e.alias_qualified(Some(alias.clone()), format!("c{i}"))).collect();
         let joined = (keys.len()..exprs.len()).map(|i| Expr::Column(column(i))).collect();
         if exprs.is_empty() {
             exprs.push(lit(1i32).alias_qualified(Some(alias.clone()), "c0"));
@@ -243,7 +320,8 @@ impl Decorrelator {
 fn three_valued(found: Expr, unknown: Option<Expr>) -> Expr {
     let Some(unknown) = unknown else { return found };
     let null = Expr::Literal(ScalarValue::Boolean(None), None);
-    let branches = vec![(Box::new(found), Box::new(yes(true))), (Box::new(unknown), Box::new(null))];
+    let branches =
+        vec![(Box::new(found), Box::new(yes(true))), (Box::new(unknown), Box::new(null))];
     Expr::Case(Case::new(None, branches, Some(Box::new(yes(false)))))
 }
 
@@ -259,17 +337,26 @@ impl ExistsPlans {
         let plan = some_rows(plan);
         let marked = match &plan {
             LogicalPlan::Filter(f) => match &f.predicate {
-                Expr::ScalarFunction(call) if call.func.name() == registry::CELL => Some((&f.input, &call.args[0])),
+                Expr::ScalarFunction(call) if call.func.name() == registry::CELL => {
+                    Some((&f.input, &call.args[0]))
+                }
                 _ => None,
             },
             _ => None,
         };
-        let Some((input, equal)) = marked else { return Ok(ExistsPlans { equal: plan, not_unequal: None }) };
+        let Some((input, equal)) = marked else {
+            return Ok(ExistsPlans { equal: plan, not_unequal: None });
+        };
         let comparisons = split_conjunction(equal);
         let may_be_null = comparisons.iter().any(|c| c.nullable(input.schema()).unwrap_or(true));
-        let not_unequal = comparisons.into_iter().map(|c| Expr::IsNotFalse(Box::new(c.clone()))).collect();
+        let not_unequal =
+            comparisons.into_iter().map(|c| Expr::IsNotFalse(Box::new(c.clone()))).collect();
         Ok(ExistsPlans {
-            not_unequal: if may_be_null { Some(filtered(input.as_ref().clone(), not_unequal)?) } else { None },
+            not_unequal: if may_be_null {
+                Some(filtered(input.as_ref().clone(), not_unequal)?)
+            } else {
+                None
+            },
             equal: filtered(input.as_ref().clone(), vec![equal.clone()])?,
         })
     }
@@ -280,7 +367,8 @@ fn quantified(op: Operator, quantifier: &SetQuantifier) -> DfResult<(Operator, b
     match quantifier {
         SetQuantifier::Any => Ok((op, false)),
         SetQuantifier::All => {
-            let opposite = op.negate().ok_or_else(|| super::unsupported(&format!("{op} ALL (SELECT ...)")))?;
+            let opposite =
+                op.negate().ok_or_else(|| super::unsupported(&format!("{op} ALL (SELECT ...)")))?;
             Ok((opposite, true))
         }
     }
@@ -296,12 +384,19 @@ fn some_rows(plan: LogicalPlan) -> LogicalPlan {
     match plan {
         LogicalPlan::Projection(p) => some_rows(Arc::unwrap_or_clone(p.input)),
         LogicalPlan::SubqueryAlias(a) => some_rows(Arc::unwrap_or_clone(a.input)),
-        LogicalPlan::Sort(s) if s.fetch.is_none_or(|n| n > 0) => some_rows(Arc::unwrap_or_clone(s.input)),
+        LogicalPlan::Sort(s) if s.fetch.is_none_or(|n| n > 0) => {
+            some_rows(Arc::unwrap_or_clone(s.input))
+        }
         LogicalPlan::Distinct(Distinct::All(input)) => some_rows(Arc::unwrap_or_clone(input)),
-        LogicalPlan::Aggregate(a) if !a.group_expr.is_empty() && !a.group_expr.iter().any(|e| matches!(e, Expr::GroupingSet(_))) => {
+        LogicalPlan::Aggregate(a)
+            if !a.group_expr.is_empty()
+                && !a.group_expr.iter().any(|e| matches!(e, Expr::GroupingSet(_))) =>
+        {
             some_rows(Arc::unwrap_or_clone(a.input))
         }
-        LogicalPlan::Limit(l) if some(&l.fetch, 1) && l.skip.as_deref().is_none_or(|s| *s == lit(0i64)) => {
+        LogicalPlan::Limit(l)
+            if some(&l.fetch, 1) && l.skip.as_deref().is_none_or(|s| *s == lit(0i64)) =>
+        {
             some_rows(Arc::unwrap_or_clone(l.input))
         }
         other => other,
@@ -319,18 +414,26 @@ fn over_aggregate(plan: &LogicalPlan, value: Expr) -> DfResult<Option<(Aggregate
     match plan {
         LogicalPlan::Aggregate(a) if a.group_expr.is_empty() => Ok(Some((a.clone(), value))),
         LogicalPlan::Projection(p) => {
-            let value = through(value, &|c| Ok(p.expr[p.schema.index_of_column(c)?].clone().unalias_nested().data))?;
+            let value = through(value, &|c| {
+                Ok(p.expr[p.schema.index_of_column(c)?].clone().unalias_nested().data)
+            })?;
             over_aggregate(&p.input, value.data)
         }
         LogicalPlan::SubqueryAlias(a) => {
             let columns = a.input.schema().columns();
-            let value = through(value, &|c| Ok(Expr::Column(columns[a.schema.index_of_column(c)?].clone())))?;
+            let value = through(value, &|c| {
+                Ok(Expr::Column(columns[a.schema.index_of_column(c)?].clone()))
+            })?;
             over_aggregate(&a.input, value.data)
         }
         LogicalPlan::Sort(s) if s.fetch.is_none_or(|n| n > 0) => over_aggregate(&s.input, value),
         // HAVING: without the row there is no value.
         LogicalPlan::Filter(f) if !has_subquery(&f.predicate) => {
-            let value = Expr::Case(Case::new(None, vec![(Box::new(f.predicate.clone()), Box::new(value))], None));
+            let value = Expr::Case(Case::new(
+                None,
+                vec![(Box::new(f.predicate.clone()), Box::new(value))],
+                None,
+            ));
             over_aggregate(&f.input, value)
         }
         _ => Ok(None),

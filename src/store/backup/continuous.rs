@@ -29,7 +29,8 @@ pub struct BackupSchedule {
 impl BackupSchedule {
     /// Continues from the backups in the store. Ownership is verified after this listing, so none of them is a successor's.
     pub async fn resume(store: Store, retention: Duration) -> Result<Self> {
-        let automatic = |backup: BackupInfo| backup.is_automatic.then(|| (backup.created_ms, backup.object()));
+        let automatic =
+            |backup: BackupInfo| backup.is_automatic.then(|| (backup.created_ms, backup.object()));
         let backups = list(&store.inner.objects).await?.into_iter().filter_map(automatic).collect();
         Ok(BackupSchedule { store, retention, backups, has_complete: false })
     }
@@ -37,23 +38,35 @@ impl BackupSchedule {
     /// Whether the store has an automatic backup that this schedule does not know. An earlier lease holder's write may land late, and
     /// passes for the newest if its clock was ahead. A new schedule then continues after it.
     pub async fn is_outdated(&self) -> Result<bool> {
-        let is_known = |backup: &BackupInfo| self.backups.binary_search(&(backup.created_ms, backup.object())).is_ok();
-        Ok(list(&self.store.inner.objects).await?.iter().any(|backup| backup.is_automatic && !is_known(backup)))
+        let is_known = |backup: &BackupInfo| {
+            self.backups.binary_search(&(backup.created_ms, backup.object())).is_ok()
+        };
+        Ok(list(&self.store.inner.objects)
+            .await?
+            .iter()
+            .any(|backup| backup.is_automatic && !is_known(backup)))
     }
 
     /// Takes a backup; `snapshot` is as for [`Store::back_up`]. An error may leave one behind, which the next schedule finds.
-    pub async fn back_up<F>(&mut self, authority: &dyn DeletionAuthority, snapshot: impl Fn() -> F) -> Result<()>
+    pub async fn back_up<F>(
+        &mut self,
+        authority: &dyn DeletionAuthority,
+        snapshot: impl Fn() -> F,
+    ) -> Result<()>
     where
         F: Future<Output = Result<(Arc<StoreVersion>, Vec<u8>)>>,
     {
         authority.verify_ownership().await?;
         for _ in 0..ATTEMPTS {
             let (version, state) = snapshot().await?;
-            let time = clock::unix_millis().max(self.backups.last().map_or(0, |(newest, _)| *newest)) + 1;
+            let time =
+                clock::unix_millis().max(self.backups.last().map_or(0, |(newest, _)| *newest)) + 1;
             let object = format!("{FOLDER}{AUTOMATIC}{time}.{:08x}", random::next_u64() as u32);
             let backup = self.store.put_backup(&object, &version, state).await?;
             // A server that was replaced meanwhile must not leave the latest backup.
-            if authority.verify_ownership().await.is_ok() && is_protected(&backup, &version, &snapshot().await?.0) {
+            if authority.verify_ownership().await.is_ok()
+                && is_protected(&backup, &version, &snapshot().await?.0)
+            {
                 self.store.inner.backups.0.lock().insert(object.clone(), backup.file_hashes());
                 self.backups.push((time, object));
                 self.has_complete = true;
@@ -69,10 +82,14 @@ impl BackupSchedule {
     pub async fn expire(&mut self, forks: &[Arc<TimelineFork>]) -> Result<()> {
         let now_ms = clock::unix_millis();
         let retention_ms = self.retention.as_millis() as u64;
-        let pairs = self.backups.windows(2).filter(|pair| self.has_complete && is_expired(pair[0].0, pair[1].0, now_ms, retention_ms));
+        let pairs = self.backups.windows(2).filter(|pair| {
+            self.has_complete && is_expired(pair[0].0, pair[1].0, now_ms, retention_ms)
+        });
         let recent = || forks.iter().filter(|fork| now_ms < fork.restored_ms + UNDO_PERIOD_MS);
-        let is_skipped = |time: u64| recent().any(|fork| fork.backup_ms < time && time < fork.restored_ms);
-        let expired: Vec<String> = pairs.filter(|pair| !is_skipped(pair[0].0)).map(|pair| pair[0].1.clone()).collect();
+        let is_skipped =
+            |time: u64| recent().any(|fork| fork.backup_ms < time && time < fork.restored_ms);
+        let expired: Vec<String> =
+            pairs.filter(|pair| !is_skipped(pair[0].0)).map(|pair| pair[0].1.clone()).collect();
         self.store.inner.objects.delete_all(&expired).await?;
         self.backups.retain(|(_, object)| !expired.contains(object));
         self.store.inner.backups.0.lock().retain(|object, _| !expired.contains(object));
@@ -84,14 +101,20 @@ impl BackupSchedule {
         if !self.backups.is_empty() {
             authority.verify_ownership().await?;
         }
-        self.store.inner.objects.delete_all(&self.backups.into_iter().map(|(_, object)| object).collect::<Vec<_>>()).await
+        self.store
+            .inner
+            .objects
+            .delete_all(&self.backups.into_iter().map(|(_, object)| object).collect::<Vec<_>>())
+            .await
     }
 }
 
 /// A backup serves the times until the next one.
 fn is_expired(time_ms: u64, next_ms: u64, now_ms: u64, retention_ms: u64) -> bool {
     let age_ms = now_ms.saturating_sub(next_ms);
-    age_ms >= retention_ms || age_ms >= DENSE_PERIOD_MS && time_ms / THINNED_INTERVAL_MS == next_ms / THINNED_INTERVAL_MS
+    age_ms >= retention_ms
+        || age_ms >= DENSE_PERIOD_MS
+            && time_ms / THINNED_INTERVAL_MS == next_ms / THINNED_INTERVAL_MS
 }
 
 #[cfg(test)]
@@ -104,7 +127,12 @@ mod tests {
         let mut times = Vec::new();
         for now in (0..=2 * day).step_by(10_000) {
             times.push(now);
-            times = times.windows(2).filter(|pair| !is_expired(pair[0], pair[1], now, day)).map(|pair| pair[0]).chain([now]).collect();
+            times = times
+                .windows(2)
+                .filter(|pair| !is_expired(pair[0], pair[1], now, day))
+                .map(|pair| pair[0])
+                .chain([now])
+                .collect();
         }
         assert!(times[0] <= day && times[1] > day);
         assert!(times.windows(2).all(|pair| pair[1] - pair[0] <= THINNED_INTERVAL_MS));

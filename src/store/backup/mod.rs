@@ -47,7 +47,10 @@ pub struct Backup {
     /// A snapshot of meta's state.
     pub state: Vec<u8>,
     /// As [`BackupInfo::created_ms`], by the server's clock. 0 before codec version 18.
-    #[serde(deserialize_with = "codec::since::<18, _, _>", serialize_with = "codec::added_in::<18, _, _>")]
+    #[serde(
+        deserialize_with = "codec::since::<18, _, _>",
+        serialize_with = "codec::added_in::<18, _, _>"
+    )]
     pub created_ms: u64,
 }
 
@@ -83,13 +86,18 @@ fn automatic_time(name: &str) -> Option<u64> {
 }
 
 fn object(name: &str) -> Result<String> {
-    let is_good =
-        !name.is_empty() && name != LATEST && name.len() <= 100 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
+    let is_good = !name.is_empty()
+        && name != LATEST
+        && name.len() <= 100
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
     if is_good {
         return Ok(format!("{FOLDER}{name}"));
     }
-    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "a backup name may contain only letters, digits, - and _")
-        .with_hint("It has at most 100 characters, and is not latest."))
+    Err(Error::user(
+        SqlState::INVALID_PARAMETER_VALUE,
+        "a backup name may contain only letters, digits, - and _",
+    )
+    .with_hint("It has at most 100 characters, and is not latest."))
 }
 
 async fn load(objects: &ObjectStorage, object: &str) -> Result<Backup> {
@@ -107,11 +115,18 @@ pub async fn list(objects: &ObjectStorage) -> Result<Vec<BackupInfo>> {
     let info = |object: eddyline_objects::ObjectInfo| {
         let name = object.name.strip_prefix(FOLDER)?.to_owned();
         // Some stores round times down to the second.
-        let written_ms = object.modified_ms + if object.modified_ms.is_multiple_of(1000) { 999 } else { 0 };
+        let written_ms =
+            object.modified_ms + if object.modified_ms.is_multiple_of(1000) { 999 } else { 0 };
         let time = automatic_time(&name);
-        Some(BackupInfo { created_ms: time.unwrap_or(written_ms), is_automatic: time.is_some(), size_bytes: object.size_bytes, name })
+        Some(BackupInfo {
+            created_ms: time.unwrap_or(written_ms),
+            is_automatic: time.is_some(),
+            size_bytes: object.size_bytes,
+            name,
+        })
     };
-    let mut backups: Vec<BackupInfo> = objects.list(FOLDER).await?.into_iter().filter_map(info).collect();
+    let mut backups: Vec<BackupInfo> =
+        objects.list(FOLDER).await?.into_iter().filter_map(info).collect();
     // Such as the files that a file manager leaves.
     backups.retain(|backup| backup.is_automatic || object(&backup.name).is_ok());
     backups.sort();
@@ -134,12 +149,15 @@ async fn candidates(objects: &ObjectStorage, target: &str) -> Result<Vec<BackupI
         return Ok(backups);
     };
     // The listing dates manual backups by the store's clock, and automatic ones by the server's.
-    let newest_ms = backups.iter().map(|backup| backup.created_ms).rfind(|time| *time <= until_ms).unwrap_or(0);
-    let is_close = |time: u64| time.abs_diff(newest_ms).min(time.abs_diff(until_ms)) <= MAX_CLOCK_SKEW_MS;
+    let newest_ms =
+        backups.iter().map(|backup| backup.created_ms).rfind(|time| *time <= until_ms).unwrap_or(0);
+    let is_close =
+        |time: u64| time.abs_diff(newest_ms).min(time.abs_diff(until_ms)) <= MAX_CLOCK_SKEW_MS;
     for backup in &mut backups {
         if !backup.is_automatic
             && is_close(backup.created_ms)
-            && let Ok(Backup { created_ms: exact @ 1.., .. }) = load(objects, &backup.object()).await
+            && let Ok(Backup { created_ms: exact @ 1.., .. }) =
+                load(objects, &backup.object()).await
         {
             backup.created_ms = exact;
         }
@@ -162,13 +180,22 @@ pub async fn read(objects: &ObjectStorage, target: &str) -> Result<(Backup, u64)
         };
         match checked.await {
             // It has just expired, so there is a newer one.
-            Err(error) if error.sqlstate() == SqlState::UNDEFINED_OBJECT => return Err(Error::unavailable(error.message())),
+            Err(error) if error.sqlstate() == SqlState::UNDEFINED_OBJECT => {
+                return Err(Error::unavailable(error.message()));
+            }
             // A crash can leave one that garbage collection overtook. The one before it is still there then.
-            Err(error) if info.is_automatic && error.kind() == ErrorKind::Corruption && !error.message().contains(codec::NEWER) => {
+            Err(error)
+                if info.is_automatic
+                    && error.kind() == ErrorKind::Corruption
+                    && !error.message().contains(codec::NEWER) =>
+            {
                 tracing::warn!(backup = info.name, %error, "skipping an unusable backup");
                 first_error.get_or_insert(error);
             }
-            result => return result.inspect(|_| tracing::info!(backup = info.name, "found the backup to restore")),
+            result => {
+                return result
+                    .inspect(|_| tracing::info!(backup = info.name, "found the backup to restore"));
+            }
         }
     }
     let message = if target.contains(':') {
@@ -177,23 +204,30 @@ pub async fn read(objects: &ObjectStorage, target: &str) -> Result<(Backup, u64)
         format!("backup {target} does not exist in the object store")
     };
     let hint = "Give a backup's name, latest, or a time within backup_retention such as 2026-03-01T12:00:00Z.";
-    Err(first_error.unwrap_or_else(|| Error::user(SqlState::UNDEFINED_OBJECT, message).with_hint(hint)))
+    Err(first_error
+        .unwrap_or_else(|| Error::user(SqlState::UNDEFINED_OBJECT, message).with_hint(hint)))
 }
 
 /// Whether garbage collection cannot have missed a backup of `version`, given a version from after it was written.
 fn is_protected(backup: &Backup, version: &StoreVersion, later: &StoreVersion) -> bool {
     // Garbage collection advances the fence between selecting files and reading the backups.
-    later.fence.advances == version.fence.advances || backup.objects.is_subset(&later.files().map(|file| file.object.clone()).collect())
+    later.fence.advances == version.fence.advances
+        || backup.objects.is_subset(&later.files().map(|file| file.object.clone()).collect())
 }
 
 /// Checks that all files of a backup exist. Returns the version id to continue from, which is above that of every compaction in the store:
 /// the fence could not close the writers of a predecessor's files otherwise.
 pub async fn check_restorable(objects: &ObjectStorage, backup: &Backup) -> Result<u64> {
-    let listed: BTreeSet<String> = objects.list(SST_FOLDER).await?.into_iter().map(|o| o.name).collect();
+    let listed: BTreeSet<String> =
+        objects.list(SST_FOLDER).await?.into_iter().map(|o| o.name).collect();
     if let Some(missing) = backup.objects.difference(&listed).next() {
-        return Err(Error::corruption(format!("the backup is incomplete: {missing} does not exist")));
+        return Err(Error::corruption(format!(
+            "the backup is incomplete: {missing} does not exist"
+        )));
     }
-    let base = |name: &String| if let Some(SstOrigin::Compaction(version)) = SstOrigin::of(name) { version } else { 0 };
+    let base = |name: &String| {
+        if let Some(SstOrigin::Compaction(version)) = SstOrigin::of(name) { version } else { 0 }
+    };
     Ok(listed.iter().map(base).max().unwrap_or(0).saturating_add(1))
 }
 
@@ -228,15 +262,25 @@ impl Store {
             }
         }
         self.inner.objects.delete(&object).await?;
-        Err(Error::unavailable("garbage collection ran during each attempt to write the backup").with_hint("Run it again."))
+        Err(Error::unavailable("garbage collection ran during each attempt to write the backup")
+            .with_hint("Run it again."))
     }
 
-    async fn put_backup(&self, object: &str, version: &StoreVersion, state: Vec<u8>) -> Result<Backup> {
+    async fn put_backup(
+        &self,
+        object: &str,
+        version: &StoreVersion,
+        state: Vec<u8>,
+    ) -> Result<Backup> {
         let backup = Backup {
             objects: version.files().map(|f| f.object.clone()).collect(),
             bytes: version.files().map(|f| f.size_bytes).sum(),
             state,
-            created_ms: if version.codec >= codec::TIMELINES { clock::unix_millis() + 1 } else { 0 },
+            created_ms: if version.codec >= codec::TIMELINES {
+                clock::unix_millis() + 1
+            } else {
+                0
+            },
         };
         let body = codec::encode(&backup)?;
         let mut bytes = BytesMut::with_capacity(body.len() + 4);
@@ -249,12 +293,18 @@ impl Store {
     /// Deletes a backup. Files that only it references become garbage.
     pub async fn drop_backup(&self, name: &str) -> Result<()> {
         if automatic_time(name).is_some() {
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "an automatic backup cannot be dropped")
-                .with_hint("Lower backup_retention."));
+            return Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "an automatic backup cannot be dropped",
+            )
+            .with_hint("Lower backup_retention."));
         }
         let object = object(name)?;
         if self.inner.objects.stat(&object).await?.is_none() {
-            return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("backup {name} does not exist")));
+            return Err(Error::user(
+                SqlState::UNDEFINED_OBJECT,
+                format!("backup {name} does not exist"),
+            ));
         }
         self.check_ownership().await?;
         self.inner.objects.delete(&object).await
@@ -268,11 +318,17 @@ pub(crate) async fn remove_needed(inner: &StoreInner, files: &mut BTreeSet<Strin
     }
     let read = |info: BackupInfo| async move {
         match files_of(inner, &info).await {
-            Err(error) if error.sqlstate() == SqlState::UNDEFINED_OBJECT => Ok((info.name, Arc::default())),
-            result => result.map_err(|error| error.context("garbage is kept until the backup is readable or dropped")),
+            Err(error) if error.sqlstate() == SqlState::UNDEFINED_OBJECT => {
+                Ok((info.name, Arc::default()))
+            }
+            result => result.map_err(|error| {
+                error.context("garbage is kept until the backup is readable or dropped")
+            }),
         }
     };
-    let reads = futures::stream::iter(list(&inner.objects).await?).map(read).buffer_unordered(CONCURRENT_LOADS);
+    let reads = futures::stream::iter(list(&inner.objects).await?)
+        .map(read)
+        .buffer_unordered(CONCURRENT_LOADS);
     let all: BTreeMap<String, Arc<[u64]>> = reads.try_collect().await?;
     let mut unneeded: BTreeSet<u64> = files.iter().map(|name| xxh3_64(name.as_bytes())).collect();
     for hash in all.values().flat_map(|hashes| hashes.iter()) {

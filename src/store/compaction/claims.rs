@@ -25,7 +25,11 @@ impl LevelClaims {
         self.0.iter().filter_map(Weak::upgrade).flat_map(|claim| claim.levels.clone()).collect()
     }
 
-    pub(crate) fn claim(&mut self, base: &StoreVersion, levels: BTreeSet<usize>) -> Arc<LevelClaim> {
+    pub(crate) fn claim(
+        &mut self,
+        base: &StoreVersion,
+        levels: BTreeSet<usize>,
+    ) -> Arc<LevelClaim> {
         let claim = Arc::new(LevelClaim { base: base.id, levels });
         self.0.retain(|other| other.strong_count() > 0);
         self.0.push(Arc::downgrade(&claim));

@@ -21,7 +21,9 @@ impl PlannedCompaction {
         let mut advancing = Vec::from_iter(retention.followed().into_keys());
         advancing.retain(|table| horizons.get(table) > self.version.history.get(table));
         for tables in advancing.chunks(CONCURRENT_TABLES) {
-            let searches = Vec::from_iter(tables.iter().map(|table| self.last_expired_commit(*table, horizons[table])));
+            let searches = Vec::from_iter(
+                tables.iter().map(|table| self.last_expired_commit(*table, horizons[table])),
+            );
             let found = try_join_all(searches).await?;
             horizons.extend(tables.iter().copied().zip(found));
         }
@@ -31,12 +33,19 @@ impl PlannedCompaction {
     /// The newest epoch up to `horizon` among the table's merged rows, or one close to it; zero if there is none.
     async fn last_expired_commit(&self, table: TableId, horizon: Epoch) -> Result<Epoch> {
         let mut files = Vec::new();
-        for info in self.task.merged.iter().flatten().filter(|info| info.epochs.0 <= horizon && info.part(table).is_some()) {
+        for info in self
+            .task
+            .merged
+            .iter()
+            .flatten()
+            .filter(|info| info.epochs.0 <= horizon && info.part(table).is_some())
+        {
             files.push(self.store.inner.levels().open_file(info));
         }
         let reads = Vec::from_iter(files.iter().map(|file| file.section(table)));
         let sections = try_join_all(reads).await?;
-        let later = |last: Epoch, epoch: Epoch| if epoch <= horizon { last.max(epoch) } else { last };
+        let later =
+            |last: Epoch, epoch: Epoch| if epoch <= horizon { last.max(epoch) } else { last };
         let mut last = Epoch::ZERO;
         for block in sections.iter().flatten().flat_map(|section| &section.index.blocks) {
             last = later(later(last, block.epochs.0), block.epochs.1);
@@ -45,9 +54,15 @@ impl PlannedCompaction {
         for (file, section) in files.iter().zip(&sections) {
             let Some(section) = section else { continue };
             for (number, blocks) in section.index.blocks.chunks(BLOCKS_PER_REQUEST).enumerate() {
-                if last < goal && blocks.iter().any(|block| (block.epochs.0..block.epochs.1).contains(&horizon)) {
+                if last < goal
+                    && blocks
+                        .iter()
+                        .any(|block| (block.epochs.0..block.epochs.1).contains(&horizon))
+                {
                     let start = number * BLOCKS_PER_REQUEST;
-                    for block in file.blocks(section, start..start + blocks.len(), Some(&[])).await? {
+                    for block in
+                        file.blocks(section, start..start + blocks.len(), Some(&[])).await?
+                    {
                         last = (0..block.len()).map(|row| block.epoch(row)).fold(last, later);
                     }
                 }

@@ -49,25 +49,37 @@ pub(crate) struct CompactionScheduler {
 }
 
 impl CompactionScheduler {
-    fn pick(&mut self, version: &StoreVersion, picker: &CompactionPicker<'_>) -> Option<CompactionTask> {
+    fn pick(
+        &mut self,
+        version: &StoreVersion,
+        picker: &CompactionPicker<'_>,
+    ) -> Option<CompactionTask> {
         if let Some(task) = picker.housekeeping() {
             return Some(task);
         }
         let progress = version.vacuum;
         let level_0 = || version.levels.iter().take(1).flatten().map(|file| &file.object);
         self.vacuum.take_if(|(request, _)| *request <= progress.completed);
-        if progress.requested > progress.completed && version.memtable.sequence().start >= progress.flush_below {
+        if progress.requested > progress.completed
+            && version.memtable.sequence().start >= progress.flush_below
+        {
             self.vacuum.get_or_insert_with(|| (progress.requested, level_0().cloned().collect()));
         }
         match &self.vacuum {
             Some((_, files)) if level_0().any(|file| files.contains(file)) => picker.level_0(1),
             // Merges of level 0 alone cannot keep the other levels busy for ever.
-            Some((request, _)) => picker.vacuum(*request).or_else(|| picker.level_0(picker::SMALL_FAN_IN)),
+            Some((request, _)) => {
+                picker.vacuum(*request).or_else(|| picker.level_0(picker::SMALL_FAN_IN))
+            }
             None => picker.by_size().or_else(|| self.reclaim(version, picker)),
         }
     }
 
-    fn reclaim(&mut self, version: &StoreVersion, picker: &CompactionPicker<'_>) -> Option<CompactionTask> {
+    fn reclaim(
+        &mut self,
+        version: &StoreVersion,
+        picker: &CompactionPicker<'_>,
+    ) -> Option<CompactionTask> {
         // With estimated tombstone counts, a rewrite might not lower the estimate.
         if version.codec < codec::COLUMN_GROUPS
             || !picker.are_levels_idle()
@@ -97,13 +109,30 @@ impl PlannedCompaction {
         let history = self.horizons().await?;
         // A long merge leaves a slot for level 0.
         let slots = if task.levels.contains(&0) { executor.slots() } else { executor.slots() - 1 };
-        let parts = futures::stream::iter(split::subcompactions(inner, &self.version, task, &history));
-        let running = parts.map(|work| executor.execute(Subcompaction { is_urgent: self.store.is_behind(), ..work }));
-        let written: Vec<SstInfo> = running.buffer_unordered(slots.max(1)).boxed().try_concat().await?;
-        metrics::histogram!("eddyline_store_compaction_seconds").record(start.elapsed().as_secs_f64());
+        let parts =
+            futures::stream::iter(split::subcompactions(inner, &self.version, task, &history));
+        let running = parts.map(|work| {
+            executor.execute(Subcompaction { is_urgent: self.store.is_behind(), ..work })
+        });
+        let written: Vec<SstInfo> =
+            running.buffer_unordered(slots.max(1)).boxed().try_concat().await?;
+        metrics::histogram!("eddyline_store_compaction_seconds")
+            .record(start.elapsed().as_secs_f64());
         Ok(VersionDelta {
-            added: task.moved.iter().map(|file| SstInfo::clone(file)).chain(written).map(|file| (task.level, file)).collect(),
-            removed: task.deleted.iter().chain(&task.moved).chain(task.merged.iter().flatten()).map(|file| file.object.clone()).collect(),
+            added: task
+                .moved
+                .iter()
+                .map(|file| SstInfo::clone(file))
+                .chain(written)
+                .map(|file| (task.level, file))
+                .collect(),
+            removed: task
+                .deleted
+                .iter()
+                .chain(&task.moved)
+                .chain(task.merged.iter().flatten())
+                .map(|file| file.object.clone())
+                .collect(),
             history: history.into_iter().collect(),
             vacuum: task.completes_vacuum.map(VacuumStep::Complete),
             ..VersionDelta::default()
@@ -118,7 +147,15 @@ impl Store {
         let busy = scheduler.claims.busy_levels();
         let version = self.inner.levels().version.clone();
         let horizons = self.inner.history.horizons(&version);
-        let task = scheduler.pick(&version, &CompactionPicker::new(&version, self.inner.config.file_size_bytes as u64, busy, horizons))?;
+        let task = scheduler.pick(
+            &version,
+            &CompactionPicker::new(
+                &version,
+                self.inner.config.file_size_bytes as u64,
+                busy,
+                horizons,
+            ),
+        )?;
         let claim = scheduler.claims.claim(&version, task.levels.clone());
         Some(PlannedCompaction { store: self.clone(), version, task, _claim: claim })
     }

@@ -61,7 +61,9 @@ struct SortedRun {
 
 impl SortedRun {
     fn spans(&self, epoch: Option<Epoch>) -> bool {
-        epoch.is_some_and(|epoch| self.files.iter().any(|f| (f.epochs.0..=f.epochs.1).contains(&epoch)))
+        epoch.is_some_and(|epoch| {
+            self.files.iter().any(|f| (f.epochs.0..=f.epochs.1).contains(&epoch))
+        })
     }
 
     fn newest(&self) -> Option<Epoch> {
@@ -83,11 +85,21 @@ pub(crate) struct CompactionPicker<'v> {
 }
 
 fn runs(version: &StoreVersion) -> Vec<SortedRun> {
-    let run = |level, files: Vec<Arc<SstInfo>>| SortedRun { level, bytes: files.iter().map(|f| f.size_bytes).sum(), files };
+    let run = |level, files: Vec<Arc<SstInfo>>| SortedRun {
+        level,
+        bytes: files.iter().map(|f| f.size_bytes).sum(),
+        files,
+    };
     let mut runs = vec![];
     for (level, files) in version.levels.iter().enumerate().filter(|(_, files)| !files.is_empty()) {
         if level == 0 {
-            runs.extend(files.iter().rev().skip(version.memtable.pinned_files()).map(|f| run(0, vec![f.clone()])));
+            runs.extend(
+                files
+                    .iter()
+                    .rev()
+                    .skip(version.memtable.pinned_files())
+                    .map(|f| run(0, vec![f.clone()])),
+            );
         } else {
             runs.push(run(level, files.clone()));
         }
@@ -126,8 +138,20 @@ fn no_slot(runs: &[SortedRun]) -> Option<usize> {
 }
 
 impl<'v> CompactionPicker<'v> {
-    pub(crate) fn new(version: &'v StoreVersion, file_bytes: u64, busy: BTreeSet<usize>, horizons: BTreeMap<TableId, Epoch>) -> Self {
-        CompactionPicker { version, runs: runs(version), dropped: version.dropped.iter().copied().collect(), file_bytes, busy, horizons }
+    pub(crate) fn new(
+        version: &'v StoreVersion,
+        file_bytes: u64,
+        busy: BTreeSet<usize>,
+        horizons: BTreeMap<TableId, Epoch>,
+    ) -> Self {
+        CompactionPicker {
+            version,
+            runs: runs(version),
+            dropped: version.dropped.iter().copied().collect(),
+            file_bytes,
+            busy,
+            horizons,
+        }
     }
 
     fn is_idle(&self, run: &SortedRun) -> bool {
@@ -155,14 +179,22 @@ impl<'v> CompactionPicker<'v> {
 
     /// A task that writes nothing: it removes the files of dropped tables, or moves a run into the gap below it.
     pub(crate) fn housekeeping(&self) -> Option<CompactionTask> {
-        let files = self.runs.iter().filter(|run| self.is_idle(run)).flat_map(|run| run.files.iter().map(|file| (run.level, file.clone())));
-        let (levels, deleted): (_, Vec<_>) =
-            files.filter(|(_, file)| file.tables.iter().all(|part| self.dropped.contains(&part.table))).unzip();
+        let files = self
+            .runs
+            .iter()
+            .filter(|run| self.is_idle(run))
+            .flat_map(|run| run.files.iter().map(|file| (run.level, file.clone())));
+        let (levels, deleted): (_, Vec<_>) = files
+            .filter(|(_, file)| file.tables.iter().all(|part| self.dropped.contains(&part.table)))
+            .unzip();
         if !deleted.is_empty() {
             return Some(CompactionTask { deleted, levels, ..CompactionTask::default() });
         }
-        let mut crowded = self.leveled().filter(|_| self.level_at(self.leveled().start) <= MIN_FREE_LEVELS);
-        let at = crowded.rfind(|at| self.is_idle(&self.runs[*at]) && self.level_at(*at) + 1 < self.level_at(at + 1))?;
+        let mut crowded =
+            self.leveled().filter(|_| self.level_at(self.leveled().start) <= MIN_FREE_LEVELS);
+        let at = crowded.rfind(|at| {
+            self.is_idle(&self.runs[*at]) && self.level_at(*at) + 1 < self.level_at(at + 1)
+        })?;
         let run = &self.runs[at];
         let level = self.level_at(at + 1) - 1;
         Some(CompactionTask {
@@ -195,7 +227,9 @@ impl<'v> CompactionPicker<'v> {
     /// Only one task at a time has level 0, so it must not join a long merge of which it is a small part.
     fn would_block_level_0(&self, runs: &Range<usize>) -> bool {
         let bytes = |runs| self.files(runs).map(|file| file.size_bytes).sum::<u64>();
-        runs.start < self.leveled().start && bytes(runs.clone()) > self.file_bytes.max(FAN_IN as u64 * bytes(0..self.leveled().start))
+        runs.start < self.leveled().start
+            && bytes(runs.clone())
+                > self.file_bytes.max(FAN_IN as u64 * bytes(0..self.leveled().start))
     }
 
     /// Merges level 0 if it has at least so many files.
@@ -216,9 +250,12 @@ impl<'v> CompactionPicker<'v> {
     /// A merge down to the oldest run, if it frees enough space of deleted rows and dropped tables.
     pub(crate) fn by_garbage(&self) -> Option<CompactionTask> {
         let worthwhile = |runs: Range<usize>| {
-            let garbage = Some(self.garbage_bytes(runs.clone())).filter(|bytes| *bytes > self.file_bytes / MIN_GARBAGE_DIVISOR)?;
-            self.merge(runs, true)
-                .filter(|task| task.merged.iter().flatten().map(|file| file.size_bytes).sum::<u64>() <= garbage * GARBAGE_DIVISOR)
+            let garbage = Some(self.garbage_bytes(runs.clone()))
+                .filter(|bytes| *bytes > self.file_bytes / MIN_GARBAGE_DIVISOR)?;
+            self.merge(runs, true).filter(|task| {
+                task.merged.iter().flatten().map(|file| file.size_bytes).sum::<u64>()
+                    <= garbage * GARBAGE_DIVISOR
+            })
         };
         let all = 0..self.runs.len();
         if !self.would_block_level_0(&all) {
@@ -229,21 +266,41 @@ impl<'v> CompactionPicker<'v> {
 
     /// The tombstones of a file's part, if no history needs them.
     fn expired_tombstones(&self, file: &SstInfo, part: &SstTable) -> u64 {
-        let newest = || self.version.committed.get(&part.table).map_or(file.epochs.1, |committed| file.epochs.1.min(*committed));
-        if self.horizons.get(&part.table).is_none_or(|horizon| *horizon >= newest()) { file.size_of(part).tombstones } else { 0 }
+        let newest = || {
+            self.version
+                .committed
+                .get(&part.table)
+                .map_or(file.epochs.1, |committed| file.epochs.1.min(*committed))
+        };
+        if self.horizons.get(&part.table).is_none_or(|horizon| *horizon >= newest()) {
+            file.size_of(part).tombstones
+        } else {
+            0
+        }
     }
 
     /// Assumes that each tombstone hides one row.
     fn garbage_bytes(&self, runs: Range<usize>) -> u64 {
         let mut tables: BTreeMap<TableId, [u64; 3]> = BTreeMap::new();
-        for (file, part) in self.files(runs).flat_map(|file| file.tables.iter().map(move |part| (file, part))) {
+        for (file, part) in
+            self.files(runs).flat_map(|file| file.tables.iter().map(move |part| (file, part)))
+        {
             let [bytes, rows, dead] = tables.entry(part.table).or_default();
             let size = file.size_of(part);
             *bytes += size.bytes;
             *rows += part.rows.saturating_sub(size.tombstones);
-            *dead += if self.dropped.contains(&part.table) { part.rows } else { self.expired_tombstones(file, part) };
+            *dead += if self.dropped.contains(&part.table) {
+                part.rows
+            } else {
+                self.expired_tombstones(file, part)
+            };
         }
-        tables.values().map(|[bytes, rows, dead]| (*bytes as f64 * (*dead as f64 / (*rows).max(1) as f64).min(1.0)) as u64).sum()
+        tables
+            .values()
+            .map(|[bytes, rows, dead]| {
+                (*bytes as f64 * (*dead as f64 / (*rows).max(1) as f64).min(1.0)) as u64
+            })
+            .sum()
     }
 
     /// `purges`: files with tombstones are rewritten even if they overlap no other. `None`: one of the runs is busy.
@@ -252,31 +309,44 @@ impl<'v> CompactionPicker<'v> {
         while self.level_at(runs.end - 1) == 0 && self.level_at(runs.end) <= 1 {
             runs.end += 1;
         }
-        let level = Some(self.level_at(runs.end - 1)).filter(|oldest| *oldest > 0).unwrap_or_else(|| self.level_at(runs.end) - 1);
+        let level = Some(self.level_at(runs.end - 1))
+            .filter(|oldest| *oldest > 0)
+            .unwrap_or_else(|| self.level_at(runs.end) - 1);
         let young = &self.runs[runs.clone()];
         let levels: BTreeSet<usize> = young.iter().map(|run| run.level).chain([level]).collect();
         if !levels.is_disjoint(&self.busy) {
             return None;
         }
         // What is newest stays in level 0, above the output.
-        let mut waiting = young.iter().take_while(|r| r.level == 0).count().min(young.len().saturating_sub(MAX_RUNS));
+        let mut waiting = young
+            .iter()
+            .take_while(|r| r.level == 0)
+            .count()
+            .min(young.len().saturating_sub(MAX_RUNS));
         // Merged rows all get the newest epoch among them, also those that another node's file of this epoch supersedes.
         while waiting > 0 && young[waiting].spans(young[waiting - 1].newest()) {
             waiting -= 1;
         }
         let inputs = &young[waiting..];
         let has_garbage = |file: &SstInfo| {
-            file.tables.iter().any(|part| self.dropped.contains(&part.table) || purges && self.expired_tombstones(file, part) > 0)
+            file.tables.iter().any(|part| {
+                self.dropped.contains(&part.table)
+                    || purges && self.expired_tombstones(file, part) > 0
+            })
         };
         let is_alone = |at: usize, file: &SstInfo| {
-            let mut others = inputs[..at].iter().chain(&inputs[at + 1..]).flat_map(|run| &run.files);
+            let mut others =
+                inputs[..at].iter().chain(&inputs[at + 1..]).flat_map(|run| &run.files);
             file.size_bytes * 2 >= self.file_bytes && others.all(|other| !overlap(file, other))
         };
         let older = self.files(runs.end..self.runs.len()).cloned().collect();
-        let mut task = CompactionTask { level: level as u32, levels, older, ..CompactionTask::default() };
+        let mut task =
+            CompactionTask { level: level as u32, levels, older, ..CompactionTask::default() };
         for (at, run) in inputs.iter().enumerate() {
             let (kept, merged): (Vec<_>, Vec<_>) =
-                run.files.iter().cloned().partition(|file| !has_garbage(file) && (inputs.len() == 1 || is_alone(at, file)));
+                run.files.iter().cloned().partition(|file| {
+                    !has_garbage(file) && (inputs.len() == 1 || is_alone(at, file))
+                });
             task.merged.extend((!merged.is_empty()).then_some(merged));
             if run.level == level { task.beside.extend(kept) } else { task.moved.extend(kept) }
         }
@@ -285,16 +355,30 @@ impl<'v> CompactionPicker<'v> {
 
     /// Rewrites, in the same level, a file that mostly belongs to dropped tables.
     fn mostly_dropped(&self) -> Option<CompactionTask> {
-        let dead_bytes =
-            |file: &SstInfo| self.dropped.iter().filter_map(|table| file.part(*table)).map(|part| file.size_of(part).bytes).sum::<u64>();
+        let dead_bytes = |file: &SstInfo| {
+            self.dropped
+                .iter()
+                .filter_map(|table| file.part(*table))
+                .map(|part| file.size_of(part).bytes)
+                .sum::<u64>()
+        };
         let mut idle = self.leveled().filter(|at| self.is_idle(&self.runs[*at]));
-        let (at, file) = idle.find_map(|at| Some((at, self.runs[at].files.iter().find(|file| dead_bytes(file) * 2 > file.size_bytes)?)))?;
+        let (at, file) = idle.find_map(|at| {
+            Some((
+                at,
+                self.runs[at].files.iter().find(|file| dead_bytes(file) * 2 > file.size_bytes)?,
+            ))
+        })?;
         Some(CompactionTask {
             merged: vec![vec![file.clone()]],
             level: self.level_at(at) as u32,
             levels: [self.level_at(at)].into(),
             older: self.files(at + 1..self.runs.len()).cloned().collect(),
-            beside: self.files(at..at + 1).filter(|other| other.object != file.object).cloned().collect(),
+            beside: self
+                .files(at..at + 1)
+                .filter(|other| other.object != file.object)
+                .cloned()
+                .collect(),
             ..CompactionTask::default()
         })
     }
@@ -302,7 +386,9 @@ impl<'v> CompactionPicker<'v> {
 
 /// Whether the key ranges of two files overlap for any table.
 fn overlap(a: &SstInfo, b: &SstInfo) -> bool {
-    a.tables.iter().any(|x| b.part(x.table).is_some_and(|y| x.first_key <= y.last_key && y.first_key <= x.last_key))
+    a.tables.iter().any(|x| {
+        b.part(x.table).is_some_and(|y| x.first_key <= y.last_key && y.first_key <= x.last_key)
+    })
 }
 
 #[cfg(test)]
@@ -313,8 +399,21 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     fn file(name: &str, size: u64, table: u32, keys: (u8, u8)) -> SstInfo {
-        let tables = vec![SstTable { table: TableId(table), first_key: vec![keys.0], last_key: vec![keys.1], rows: 10, size: None }];
-        SstInfo { object: name.into(), size_bytes: size, rows: 10, tombstones: 0, tables, epochs: (Epoch(1), Epoch(1)) }
+        let tables = vec![SstTable {
+            table: TableId(table),
+            first_key: vec![keys.0],
+            last_key: vec![keys.1],
+            rows: 10,
+            size: None,
+        }];
+        SstInfo {
+            object: name.into(),
+            size_bytes: size,
+            rows: 10,
+            tombstones: 0,
+            tables,
+            epochs: (Epoch(1), Epoch(1)),
+        }
     }
 
     fn version(files: Vec<(u32, SstInfo)>) -> StoreVersion {
@@ -335,7 +434,9 @@ mod tests {
 
     #[test]
     fn small_uploads_merge_eight_at_a_time_newest_first() {
-        let files = |n: usize| (0..n).map(|i| (0, file(&format!("f{i}"), MB, 1, (0, 9)))).collect::<Vec<_>>();
+        let files = |n: usize| {
+            (0..n).map(|i| (0, file(&format!("f{i}"), MB, 1, (0, 9)))).collect::<Vec<_>>()
+        };
         assert_eq!(pick(&version(files(7))), None);
         let task = pick(&version(files(8))).unwrap();
         assert_eq!(task.level, DEEPEST_LEVEL as u32);
@@ -345,12 +446,18 @@ mod tests {
 
     #[test]
     fn of_many_runs_the_oldest_merge_first() {
-        let at = |i: u64, epoch| SstInfo { epochs: (Epoch(epoch), Epoch(epoch)), ..file(&format!("f{i}"), MB, 1, (0, 9)) };
+        let at = |i: u64, epoch| SstInfo {
+            epochs: (Epoch(epoch), Epoch(epoch)),
+            ..file(&format!("f{i}"), MB, 1, (0, 9))
+        };
         let mut files: Vec<_> = (0..200).map(|i| (0, at(i, 2 + i))).collect();
         files.push((30, file("old", MB, 1, (0, 9))));
         let task = pick(&version(files.clone())).unwrap();
         assert_eq!((task.level, task.merged.len()), (30, MAX_RUNS));
-        assert_eq!((names(&task)[0][0], names(&task)[MAX_RUNS - 2][0], names(&task)[MAX_RUNS - 1][0]), ("f62", "f0", "old"));
+        assert_eq!(
+            (names(&task)[0][0], names(&task)[MAX_RUNS - 2][0], names(&task)[MAX_RUNS - 1][0]),
+            ("f62", "f0", "old")
+        );
         // What several nodes have written in one epoch stays together.
         files[63].1 = at(63, 64);
         files[64].1 = at(64, 64);
@@ -359,7 +466,8 @@ mod tests {
 
     #[test]
     fn younger_runs_stay_above_older_ones() {
-        let mut files: Vec<_> = (0..4).map(|i| (0, file(&format!("f{i}"), 8 * MB, 1, (0, 9)))).collect();
+        let mut files: Vec<_> =
+            (0..4).map(|i| (0, file(&format!("f{i}"), 8 * MB, 1, (0, 9)))).collect();
         files.push((30, file("old", 1000 * MB, 1, (0, 9))));
         let task = pick(&version(files.clone())).unwrap();
         assert_eq!((task.level, task.merged.len(), task.older.len()), (29, 4, 1));
@@ -378,12 +486,17 @@ mod tests {
             (0, file("d", MB, 1, (0, 9))),
         ];
         let task = pick(&version(files)).unwrap();
-        assert_eq!((task.level, task.merged.len(), task.older.len()), (30, 3, 0), "level 0 stays free");
+        assert_eq!(
+            (task.level, task.merged.len(), task.older.len()),
+            (30, 3, 0),
+            "level 0 stays free"
+        );
     }
 
     #[test]
     fn large_files_that_meet_no_other_are_moved_or_left() {
-        let mut files: Vec<_> = (0..4).map(|i| (0, file(&format!("f{i}"), 20 * MB, 1, (0, 4)))).collect();
+        let mut files: Vec<_> =
+            (0..4).map(|i| (0, file(&format!("f{i}"), 20 * MB, 1, (0, 4)))).collect();
         files.push((0, file("apart", 40 * MB, 2, (0, 9))));
         files.push((30, file("cold", 60 * MB, 3, (0, 9))));
         let task = pick(&version(files)).unwrap();
@@ -394,8 +507,11 @@ mod tests {
 
     #[test]
     fn level_0_merges_above_a_running_task() {
-        let mut files: Vec<_> = (0..8).map(|i| (0, file(&format!("f{i}"), MB, 1, (0, 9)))).collect();
-        files.extend((27..=30).map(|level| (level, file(&format!("l{level}"), 100 * MB, 1, (0, 9)))));
+        let mut files: Vec<_> =
+            (0..8).map(|i| (0, file(&format!("f{i}"), MB, 1, (0, 9)))).collect();
+        files.extend(
+            (27..=30).map(|level| (level, file(&format!("l{level}"), 100 * MB, 1, (0, 9)))),
+        );
         let v = version(files);
         assert_eq!(picker(&v, &[27, 28, 29, 30]).by_size().unwrap().levels, [0, 26].into());
         assert_eq!(picker(&v, &[0, 26]).by_size().unwrap().levels, [27, 28, 29, 30].into());
@@ -404,7 +520,11 @@ mod tests {
 
     #[test]
     fn gaps_are_closed_before_the_levels_run_out() {
-        let task = pick(&version(vec![(9, file("a", MB, 1, (0, 9))), (30, file("b", 900 * MB, 1, (0, 9)))])).unwrap();
+        let task = pick(&version(vec![
+            (9, file("a", MB, 1, (0, 9))),
+            (30, file("b", 900 * MB, 1, (0, 9))),
+        ]))
+        .unwrap();
         assert_eq!((task.level, task.moved.len(), task.merged.len()), (29, 1, 0));
     }
 
@@ -413,11 +533,19 @@ mod tests {
         let with = |tombstones| {
             let mut deletes = SstInfo { tombstones, rows: tombstones, ..file("a", MB, 1, (0, 9)) };
             deletes.tables[0].rows = tombstones;
-            version(vec![(29, deletes), (30, file("b", 100 * MB, 1, (0, 9))), (30, file("cold", 9000 * MB, 2, (0, 9)))])
+            version(vec![
+                (29, deletes),
+                (30, file("b", 100 * MB, 1, (0, 9))),
+                (30, file("cold", 9000 * MB, 2, (0, 9))),
+            ])
         };
         assert_eq!((pick(&with(9)), picker(&with(1), &[]).by_garbage()), (None, None));
         assert_eq!(names(&picker(&with(9), &[]).by_garbage().unwrap()), [["a"], ["b"]]);
-        assert_eq!(CompactionPicker { horizons: [(TableId(1), Epoch(0))].into(), ..picker(&with(9), &[]) }.by_garbage(), None);
+        assert_eq!(
+            CompactionPicker { horizons: [(TableId(1), Epoch(0))].into(), ..picker(&with(9), &[]) }
+                .by_garbage(),
+            None
+        );
     }
 
     #[test]

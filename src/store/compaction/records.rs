@@ -18,9 +18,10 @@ pub struct FileSetSize {
 
 impl FileSetSize {
     pub(crate) fn of<'a>(files: impl IntoIterator<Item = &'a SstInfo>) -> Self {
-        files
-            .into_iter()
-            .fold(FileSetSize::default(), |size, file| FileSetSize { files: size.files + 1, bytes: size.bytes + file.size_bytes })
+        files.into_iter().fold(FileSetSize::default(), |size, file| FileSetSize {
+            files: size.files + 1,
+            bytes: size.bytes + file.size_bytes,
+        })
     }
 }
 
@@ -42,8 +43,10 @@ pub(crate) struct CompactionLog(Mutex<VecDeque<CompactionRecord>>);
 
 impl CompactionLog {
     pub(crate) fn record(&self, compaction: CompactionRecord) {
-        metrics::counter!("eddyline_store_compaction_read_bytes_total").increment(compaction.input.bytes);
-        metrics::counter!("eddyline_store_compaction_written_bytes_total").increment(compaction.output.bytes);
+        metrics::counter!("eddyline_store_compaction_read_bytes_total")
+            .increment(compaction.input.bytes);
+        metrics::counter!("eddyline_store_compaction_written_bytes_total")
+            .increment(compaction.output.bytes);
         let mut newest = self.0.lock();
         newest.truncate(MAX_RECORDS - 1);
         newest.push_front(compaction);

@@ -81,9 +81,15 @@ impl CompactionExecutor for Store {
             let level = work.level;
             let input = work.input;
             let writer = SstOrigin::Compaction(work.base);
-            let runs = work.runs.iter().map(|run| run.iter().map(|info| inner.levels().open_file(info)).collect()).collect();
+            let runs = work
+                .runs
+                .iter()
+                .map(|run| run.iter().map(|info| inner.levels().open_file(info)).collect())
+                .collect();
             let job = CompactionJob { runs, work, closing: inner.closing.clone() };
-            let files = inner.put_files(writer, |_, _| None, move |files| async move { job.run(&files).await }).await?;
+            let files = inner
+                .put_files(writer, |_, _| None, move |files| async move { job.run(&files).await })
+                .await?;
             let output = FileSetSize::of(&files);
             inner.compactions.record(CompactionRecord {
                 finished_ms: clock::unix_millis(),
@@ -122,7 +128,8 @@ impl CompactionJob {
             try_join_all(inputs.iter().map(|file| self.open(file)).collect::<Vec<_>>()).await?;
         }
         let sizes = self.work.sizes;
-        let mut output = CompactionOutput { builder: SstBuilder::new(sizes)?, sizes, files, table: None };
+        let mut output =
+            CompactionOutput { builder: SstBuilder::new(sizes)?, sizes, files, table: None };
         let mut busy = Duration::ZERO;
         for merge in &self.work.tables {
             let mut reader = timed(&mut busy, self.start_table(merge, &mut output)).await?;
@@ -143,23 +150,39 @@ impl CompactionJob {
 
     /// Downloads the small sections of a file together. One after the other, each would cost two rounds of requests.
     async fn open(&self, file: &Arc<SstFile>) -> Result<()> {
-        let is_small = |table| file.info.part(table).is_some_and(|part| file.info.size_of(part).bytes <= CACHED_WHOLE_READ);
-        file.download(|table| is_small(table) && self.work.tables.binary_search_by_key(&table, |merge| merge.table).is_ok()).await?;
+        let is_small = |table| {
+            file.info
+                .part(table)
+                .is_some_and(|part| file.info.size_of(part).bytes <= CACHED_WHOLE_READ)
+        };
+        file.download(|table| {
+            is_small(table)
+                && self.work.tables.binary_search_by_key(&table, |merge| merge.table).is_ok()
+        })
+        .await?;
         file.footer().await.map(drop)
     }
 
-    async fn start_table(&self, merge: &TableMerge, output: &mut CompactionOutput<'_>) -> Result<MergeReader> {
+    async fn start_table(
+        &self,
+        merge: &TableMerge,
+        output: &mut CompactionOutput<'_>,
+    ) -> Result<MergeReader> {
         let table = merge.table;
         let mut chains = self.runs.clone();
         for chain in &mut chains {
             chain.retain(|file| file.info.part(table).is_some());
-            chain.sort_by_cached_key(|file| file.info.part(table).map(|part| part.first_key.clone()));
+            chain.sort_by_cached_key(|file| {
+                file.info.part(table).map(|part| part.first_key.clone())
+            });
         }
         chains.retain(|chain| !chain.is_empty());
         let (schema, epoch, prefix) = shape(table, &chains.concat()).await?;
         output.start(table, &schema, prefix)?;
-        let range =
-            (merge.start.clone().map_or(Bound::Unbounded, Bound::Included), merge.end.clone().map_or(Bound::Unbounded, Bound::Excluded));
+        let range = (
+            merge.start.clone().map_or(Bound::Unbounded, Bound::Included),
+            merge.end.clone().map_or(Bound::Unbounded, Bound::Excluded),
+        );
         let plan = Arc::new(PrefetchPlan {
             table,
             row_groups: None,
@@ -170,9 +193,18 @@ impl CompactionJob {
         });
         let ahead = (AHEAD_BLOCKS / chains.len()).max(2);
         let source = |files: Vec<Arc<SstFile>>| {
-            let prefetcher = files.iter().any(|file| !file.is_local()).then(|| RunPrefetcher::start(&plan, files.clone()));
+            let prefetcher = files
+                .iter()
+                .any(|file| !file.is_local())
+                .then(|| RunPrefetcher::start(&plan, files.clone()));
             let chain = FileChain::new(table, files.into(), range.clone());
-            BlockSource::Files(Box::new(FileChain { schema: Some(schema.clone()), ahead, max_ahead: ahead, prefetcher, ..chain }))
+            BlockSource::Files(Box::new(FileChain {
+                schema: Some(schema.clone()),
+                ahead,
+                max_ahead: ahead,
+                prefetcher,
+                ..chain
+            }))
         };
         let options = MergeOptions {
             visible: Epoch::MAX,
@@ -191,13 +223,23 @@ impl CompactionJob {
 
 /// The table's columns, the newest epoch among its rows, and the bytes of keys that a filter of its files covers. All rows get the epoch: it is
 /// committed, so nobody reads below it, and rows that were written later are newer.
-async fn shape(table: TableId, files: &[Arc<SstFile>]) -> Result<(SchemaRef, Epoch, Option<usize>)> {
-    let sections = try_join_all(files.iter().map(|file| file.section(table)).collect::<Vec<_>>()).await?;
+async fn shape(
+    table: TableId,
+    files: &[Arc<SstFile>],
+) -> Result<(SchemaRef, Epoch, Option<usize>)> {
+    let sections =
+        try_join_all(files.iter().map(|file| file.section(table)).collect::<Vec<_>>()).await?;
     let sections = || sections.iter().flatten();
     // Columns may have been added; the newest files have them all.
-    let schema = sections().rev().map(|section| &section.schema).max_by_key(|schema| schema.fields().len());
-    let schema = schema.ok_or_else(|| Error::corruption(format!("table {table} is missing from the files that the version lists")))?;
-    let epoch = sections().flat_map(|section| &section.index.blocks).map(|block| block.epochs.1).fold(Epoch::ZERO, Epoch::max);
+    let schema =
+        sections().rev().map(|section| &section.schema).max_by_key(|schema| schema.fields().len());
+    let schema = schema.ok_or_else(|| {
+        Error::corruption(format!("table {table} is missing from the files that the version lists"))
+    })?;
+    let epoch = sections()
+        .flat_map(|section| &section.index.blocks)
+        .map(|block| block.epochs.1)
+        .fold(Epoch::ZERO, Epoch::max);
     Ok((schema.clone(), epoch, sections().find_map(|section| Some(section.prefix.as_ref()?.0))))
 }
 

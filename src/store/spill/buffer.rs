@@ -10,7 +10,13 @@ impl Store {
     /// Spills what the tables have buffered up to an epoch, unless that is little. The uncommitted epochs below it must have no readers.
     pub async fn spill(&self, tables: &[TableId], epoch: Epoch) -> Result<()> {
         let shares = self.with_buffer(|buffer| buffer.spillable(tables, epoch));
-        if shares.iter().flat_map(|share| &share.blocks).map(|block| block.memory_bytes()).sum::<usize>() < self.spill_bytes() / 2 {
+        if shares
+            .iter()
+            .flat_map(|share| &share.blocks)
+            .map(|block| block.memory_bytes())
+            .sum::<usize>()
+            < self.spill_bytes() / 2
+        {
             return Ok(());
         }
         let store = self.clone();
@@ -21,7 +27,9 @@ impl Store {
                 let SealedTable { table, blocks, mut spilled, .. } = share;
                 let Some(schema) = blocks.last().map(|block| block.rows.schema()) else { continue };
                 let target = SpillTarget { store: store.clone(), table, schema };
-                spilled.push(target.write(&file, merge(memory_sources(blocks), epoch, true), epoch).await?);
+                spilled.push(
+                    target.write(&file, merge(memory_sources(blocks), epoch, true), epoch).await?,
+                );
                 store.with_buffer(|buffer| buffer.set_spilled(ticket, epoch, spilled.clone()));
                 spilled.compact(&target).await?;
                 store.with_buffer(|buffer| buffer.set_spilled(ticket, epoch, spilled));

@@ -59,8 +59,14 @@ impl SpilledRuns {
     fn push(&mut self, run: SpilledRun) {
         let Some(first) = run.parts.first() else { return };
         match self.0.last_mut() {
-            Some(last) if last.parts[last.parts.len() - 1].table().last_key < first.table().first_key => {
-                *last = SpilledRun { parts: [&*last.parts, &*run.parts].concat().into(), spills: last.spills + run.spills, ..run };
+            Some(last)
+                if last.parts[last.parts.len() - 1].table().last_key < first.table().first_key =>
+            {
+                *last = SpilledRun {
+                    parts: [&*last.parts, &*run.parts].concat().into(),
+                    spills: last.spills + run.spills,
+                    ..run
+                };
             }
             _ => self.0.push(run),
         }
@@ -68,7 +74,8 @@ impl SpilledRuns {
 
     /// Merges the newest runs while enough of them are of one size class.
     async fn compact(&mut self, target: &SpillTarget) -> Result<()> {
-        let is_probed = self.0.first().is_some_and(|run| run.is_probed.swap(false, Ordering::Relaxed));
+        let is_probed =
+            self.0.first().is_some_and(|run| run.is_probed.swap(false, Ordering::Relaxed));
         let fan_in = if is_probed { PROBED_FAN_IN } else { SCANNED_FAN_IN };
         let class = |run: &SpilledRun| run.spills.ilog(fan_in);
         while let Some(newest) = self.0.last().cloned() {
@@ -88,8 +95,17 @@ impl SpilledRuns {
     pub(crate) fn sources(&self, table: TableId, schema: &SchemaRef) -> Vec<BlockSource> {
         let ahead = (AHEAD_BLOCKS / self.0.len().max(1)).max(2);
         let source = |run: &SpilledRun| {
-            let chain = FileChain::new(table, run.parts.iter().map(|part| part.file.clone()).collect(), (Unbounded, Unbounded));
-            BlockSource::Files(Box::new(FileChain { schema: Some(schema.clone()), ahead, max_ahead: ahead, ..chain }))
+            let chain = FileChain::new(
+                table,
+                run.parts.iter().map(|part| part.file.clone()).collect(),
+                (Unbounded, Unbounded),
+            );
+            BlockSource::Files(Box::new(FileChain {
+                schema: Some(schema.clone()),
+                ahead,
+                max_ahead: ahead,
+                ..chain
+            }))
         };
         self.0.iter().map(source).collect()
     }
@@ -120,7 +136,12 @@ struct SpillTarget {
 }
 
 impl SpillTarget {
-    async fn write(&self, file: &Arc<TemporaryFile>, mut rows: MergeReader, epoch: Epoch) -> Result<SpilledRun> {
+    async fn write(
+        &self,
+        file: &Arc<TemporaryFile>,
+        mut rows: MergeReader,
+        epoch: Epoch,
+    ) -> Result<SpilledRun> {
         let mut writer = self.writer(file);
         while let Some(block) = rows.next().await? {
             writer.add(block)?;
@@ -151,7 +172,10 @@ impl RunWriter<'_> {
             Some(builder) => builder,
             none => {
                 // Whole rows are read, so column groups would only add reads.
-                let builder = none.insert(SstBuilder::with_room(SstOptions { format: 2, ..inner.sizes() }, SST_BYTES / 2 * 3)?);
+                let builder = none.insert(SstBuilder::with_room(
+                    SstOptions { format: 2, ..inner.sizes() },
+                    SST_BYTES / 2 * 3,
+                )?);
                 builder.start_table(*table, schema, inner.prefix_bytes(*table))?;
                 builder
             }
@@ -165,7 +189,9 @@ impl RunWriter<'_> {
             && let Some((bytes, info)) = builder.finish("temporary file".to_owned())?
         {
             let file = SstFile::new(Arc::new(info), self.target.store.inner.context.clone());
-            self.parts.push(FilePart::whole(file.spilled_to(self.file.clone(), self.file.append(&bytes)?)));
+            self.parts.push(FilePart::whole(
+                file.spilled_to(self.file.clone(), self.file.append(&bytes)?),
+            ));
         }
         Ok(())
     }
@@ -184,10 +210,18 @@ impl Store {
     /// The size from which the rows of a transaction go to temporary files.
     pub fn spill_bytes(&self) -> usize {
         // Lets tests spill a few rows.
-        if eddyline_env::failpoint::hit("store.spill_early") { 256 } else { self.inner.config.spill_bytes }
+        if eddyline_env::failpoint::hit("store.spill_early") {
+            256
+        } else {
+            self.inner.config.spill_bytes
+        }
     }
 }
 
-async fn on_blocking_thread<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
-    spawn::computing(work).await.unwrap_or_else(|error| Err(Error::internal(format!("a spill ended: {error}"))))
+async fn on_blocking_thread<T: Send + 'static>(
+    work: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
+    spawn::computing(work)
+        .await
+        .unwrap_or_else(|error| Err(Error::internal(format!("a spill ended: {error}"))))
 }

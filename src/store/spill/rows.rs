@@ -47,7 +47,8 @@ impl std::fmt::Debug for SpilledRows {
 impl SpilledRows {
     /// `table`: the stored table that these rows overlay, if any.
     pub fn new(store: &Store, table: Option<TableId>, schema: SchemaRef) -> Self {
-        let target = SpillTarget { store: store.clone(), table: table.unwrap_or(TableId(u32::MAX)), schema };
+        let target =
+            SpillTarget { store: store.clone(), table: table.unwrap_or(TableId(u32::MAX)), schema };
         SpilledRows { target, runs: SpilledRuns::default(), additions: Vec::new() }
     }
 
@@ -90,21 +91,39 @@ impl SpilledRows {
     /// The rows and tombstones in key order: at least those that were added after an [`SpilledRows::epoch`].
     pub fn read_since(&self, epoch: Epoch) -> BoxStream<'static, Result<TableWrite>> {
         let table = self.target.table;
-        let runs = SpilledRuns(self.runs.0.iter().filter(|run| run.epoch > epoch).cloned().collect());
+        let runs =
+            SpilledRuns(self.runs.0.iter().filter(|run| run.epoch > epoch).cloned().collect());
         let reader = merge(runs.sources(table, &self.target.schema), Epoch::MAX, true);
         Box::pin(futures::stream::try_unfold(reader, move |mut reader| async move {
-            let Some(SortedBlock { keys, rows, tombstones, .. }) = reader.next().await? else { return Ok(None) };
+            let Some(SortedBlock { keys, rows, tombstones, .. }) = reader.next().await? else {
+                return Ok(None);
+            };
             tokio::task::yield_now().await;
-            Ok(Some((TableWrite { table, keys, rows, tombstones: tombstones.map(|bits| BooleanArray::new(bits, None)) }, reader)))
+            Ok(Some((
+                TableWrite {
+                    table,
+                    keys,
+                    rows,
+                    tombstones: tombstones.map(|bits| BooleanArray::new(bits, None)),
+                },
+                reader,
+            )))
         }))
     }
 
     /// See [`StoreSnapshot::get_prefixes`]. Only for rows that overlay no table.
-    pub async fn get_prefixes(&self, prefixes: &BinaryArray, max_blocks: usize) -> Result<Option<RecordBatch>> {
+    pub async fn get_prefixes(
+        &self,
+        prefixes: &BinaryArray,
+        max_blocks: usize,
+    ) -> Result<Option<RecordBatch>> {
         let SpillTarget { store, table, schema } = &self.target;
         let mut snapshot = StoreSnapshot { buffers: TableBuffers::new(), ..store.snapshot() };
         snapshot.tables.insert(*table, schema.clone());
-        snapshot.buffers.insert(*table, Arc::new(TableBuffer { spilled: self.runs.clone(), ..TableBuffer::default() }));
+        snapshot.buffers.insert(
+            *table,
+            Arc::new(TableBuffer { spilled: self.runs.clone(), ..TableBuffer::default() }),
+        );
         snapshot.get_prefixes(*table, Epoch::MAX, prefixes, max_blocks).await
     }
 }
@@ -115,20 +134,33 @@ fn write_sorted(target: &SpillTarget, batches: Vec<KeyedRows>) -> Result<Spilled
     let order = key_order(keys.as_binary());
     let is_last = |at: &usize| at + 1 == keys.len() || !order.repeats(at + 1);
     let kept: Vec<u32> = (0..keys.len()).filter(is_last).map(|at| order.rows[at]).collect();
-    let places: Vec<(u32, u32)> =
-        batches.iter().zip(0..).flat_map(|(batch, number)| (0..batch.keys.len() as u32).map(move |row| (number, row))).collect();
-    let row_bytes = batches.iter().map(|batch| slice_bytes(&batch.rows)).sum::<usize>() / keys.len();
+    let places: Vec<(u32, u32)> = batches
+        .iter()
+        .zip(0..)
+        .flat_map(|(batch, number)| (0..batch.keys.len() as u32).map(move |row| (number, row)))
+        .collect();
+    let row_bytes =
+        batches.iter().map(|batch| slice_bytes(&batch.rows)).sum::<usize>() / keys.len();
     let has_tombstones = batches.iter().any(|batch| batch.are_tombstones);
     let mut writer = target.writer(&target.store.temporary_file()?);
     for rows in kept.chunks((GATHER_BYTES / row_bytes.max(1)).clamp(1, MERGE_ROWS)) {
-        let picked: Vec<(usize, usize)> =
-            rows.iter().map(|row| places[*row as usize]).map(|(batch, row)| (batch as usize, row as usize)).collect();
-        let gather = |column| interleave(&batches.iter().map(|batch| batch.rows.column(column).as_ref()).collect::<Vec<_>>(), &picked);
+        let picked: Vec<(usize, usize)> = rows
+            .iter()
+            .map(|row| places[*row as usize])
+            .map(|(batch, row)| (batch as usize, row as usize))
+            .collect();
+        let gather = |column| {
+            interleave(
+                &batches.iter().map(|batch| batch.rows.column(column).as_ref()).collect::<Vec<_>>(),
+                &picked,
+            )
+        };
         let columns = (0..target.schema.fields().len()).map(gather).collect::<Result<_, _>>()?;
         writer.add(SortedBlock {
             keys: take_keys(keys.as_binary(), &UInt32Array::from(rows.to_vec()))?,
             epochs: BlockEpochs::Same(epoch),
-            tombstones: has_tombstones.then(|| picked.iter().map(|(batch, _)| batches[*batch].are_tombstones).collect()),
+            tombstones: has_tombstones
+                .then(|| picked.iter().map(|(batch, _)| batches[*batch].are_tombstones).collect()),
             rows: block::batch(target.schema.clone(), columns, rows.len())?,
         })?;
     }

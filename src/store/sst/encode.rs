@@ -3,14 +3,20 @@
 //! An IPC block is one encapsulated IPC RecordBatch message: `_key`, then `_epoch` and `_tombstone` if it needs them, then the table's columns.
 //! Keys of one length are stored as FixedSizeBinary: offsets would only repeat that length, and they compress badly.
 
-use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, IS_PACKED, SectionIndex, SstExtent, crc};
+use super::format::{
+    BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, IS_PACKED, SectionIndex, SstExtent, crc,
+};
 use super::packed::{self, BlockPacker, WideColumns};
 use crate::block::{self, BlockEpochs, SortedBlock};
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, FixedSizeBinaryArray, UInt64Array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BinaryArray, BooleanArray, FixedSizeBinaryArray, UInt64Array,
+};
 use arrow::buffer::{Buffer, OffsetBuffer};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef, UInt64Type};
 use arrow_ipc::reader::FileDecoder;
-use arrow_ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteContext, IpcWriteOptions, write_message};
+use arrow_ipc::writer::{
+    DictionaryTracker, IpcDataGenerator, IpcWriteContext, IpcWriteOptions, write_message,
+};
 use arrow_ipc::{Block as IpcBlock, CompressionType, MetadataVersion};
 use bytes::Bytes;
 use eddyline_types::{Error, Result};
@@ -36,7 +42,8 @@ pub(crate) struct BlockEncoder {
 
 impl BlockEncoder {
     pub(crate) fn new(format: u32) -> Result<Self> {
-        let options = IpcWriteOptions::try_new(8, false, MetadataVersion::V5)?.try_with_compression(Some(CompressionType::LZ4_FRAME))?;
+        let options = IpcWriteOptions::try_new(8, false, MetadataVersion::V5)?
+            .try_with_compression(Some(CompressionType::LZ4_FRAME))?;
         Ok(BlockEncoder {
             options,
             generator: IpcDataGenerator::default(),
@@ -77,7 +84,13 @@ impl BlockEncoder {
     }
 
     /// Appends an IPC message; returns the length of its metadata.
-    fn message(&mut self, block: &SortedBlock, key_len: u32, flags: u8, out: &mut Vec<u8>) -> Result<usize> {
+    fn message(
+        &mut self,
+        block: &SortedBlock,
+        key_len: u32,
+        flags: u8,
+        out: &mut Vec<u8>,
+    ) -> Result<usize> {
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(block.rows.num_columns() + 3);
         columns.push(stored_keys(&block.keys, key_len)?);
         if let BlockEpochs::Each(epochs) = &block.epochs {
@@ -86,10 +99,22 @@ impl BlockEncoder {
         if let Some(tombstones) = &block.tombstones {
             columns.push(Arc::new(BooleanArray::new(tombstones.clone(), None)));
         }
-        columns.extend(block.rows.columns().iter().map(eddyline_types::numeric::compacted).collect::<Result<Vec<_>>>()?);
+        columns.extend(
+            block
+                .rows
+                .columns()
+                .iter()
+                .map(eddyline_types::numeric::compacted)
+                .collect::<Result<Vec<_>>>()?,
+        );
         let schema = stored_schema(block.rows.schema().as_ref(), key_len, flags);
         let batch = block::batch(schema, columns, block.len())?;
-        let (_, encoded) = self.generator.encode(&batch, &mut DictionaryTracker::new(false), &self.options, &mut self.context)?;
+        let (_, encoded) = self.generator.encode(
+            &batch,
+            &mut DictionaryTracker::new(false),
+            &self.options,
+            &mut self.context,
+        )?;
         Ok(write_message(&mut *out, encoded, &self.options)?.0)
     }
 }
@@ -105,18 +130,31 @@ pub(crate) fn decode(
     let entry = index.blocks.get(number).ok_or("it is not in the index")?;
     let bytes = &block.bytes;
     if entry.flags & IS_PACKED != 0 {
-        return packed::decode(entry, schema, columns, bytes, WideColumns { positions: &index.wide_columns, bytes: block.wide.as_deref() });
+        return packed::decode(
+            entry,
+            schema,
+            columns,
+            bytes,
+            WideColumns { positions: &index.wide_columns, bytes: block.wide.as_deref() },
+        );
     }
     let stored = stored_schema(schema, entry.key_len, entry.flags);
     let leading = stored.fields().len() - schema.fields().len();
     let mut decoder = FileDecoder::new(stored, MetadataVersion::V5);
     if let Some(columns) = columns {
-        decoder = decoder.with_projection((0..leading).chain(columns.iter().map(|c| c + leading)).collect());
+        decoder = decoder
+            .with_projection((0..leading).chain(columns.iter().map(|c| c + leading)).collect());
     }
-    let body = bytes.len().checked_sub(entry.metadata_len as usize).ok_or("its metadata is longer than the block")?;
+    let body = bytes
+        .len()
+        .checked_sub(entry.metadata_len as usize)
+        .ok_or("its metadata is longer than the block")?;
     let place = IpcBlock::new(0, entry.metadata_len as i32, body as i64);
     // Copied: a buffer that is stored uncompressed would keep all bytes of the request alive.
-    let batch = decoder.read_record_batch(&place, &Buffer::from(&bytes[..])).map_err(|e| e.to_string())?.ok_or("it holds no rows")?;
+    let batch = decoder
+        .read_record_batch(&place, &Buffer::from(&bytes[..]))
+        .map_err(|e| e.to_string())?
+        .ok_or("it holds no rows")?;
     if batch.num_rows() != entry.rows as usize || batch.num_rows() == 0 {
         return Err(format!("it holds {} rows instead of {}", batch.num_rows(), entry.rows));
     }
@@ -124,7 +162,9 @@ pub(crate) fn decode(
     let mut arrays = batch.columns().iter().cloned();
     let keys = loaded_keys(arrays.next().ok_or("it has no keys")?, entry.key_len)?;
     let epochs = if entry.flags & HAS_EPOCHS != 0 {
-        BlockEpochs::Each(arrays.next().ok_or("it has no epochs")?.as_primitive::<UInt64Type>().values().clone())
+        BlockEpochs::Each(
+            arrays.next().ok_or("it has no epochs")?.as_primitive::<UInt64Type>().values().clone(),
+        )
     } else {
         BlockEpochs::Same(entry.epochs.0)
     };
@@ -169,7 +209,8 @@ fn loaded_keys(array: ArrayRef, key_len: u32) -> Result<BinaryArray, String> {
 }
 
 fn stored_schema(table: &Schema, key_len: u32, flags: u8) -> SchemaRef {
-    let key_type = if key_len == 0 { DataType::Binary } else { DataType::FixedSizeBinary(key_len as i32) };
+    let key_type =
+        if key_len == 0 { DataType::Binary } else { DataType::FixedSizeBinary(key_len as i32) };
     let mut fields: Vec<FieldRef> = vec![Arc::new(Field::new("_key", key_type, false))];
     if flags & HAS_EPOCHS != 0 {
         fields.push(Arc::new(Field::new("_epoch", DataType::UInt64, false)));
@@ -195,8 +236,15 @@ pub(crate) fn decode_schema(bytes: &[u8]) -> Result<SchemaRef, String> {
 
 /// Refuses what blocks cannot hold: dictionaries would need messages of their own.
 pub(crate) fn check_schema(schema: &Schema) -> Result<()> {
-    match schema.flattened_fields().iter().find(|f| matches!(f.data_type(), DataType::Dictionary(..))) {
-        Some(field) => Err(Error::internal(format!("column \"{}\" has a dictionary type, which state tables cannot store", field.name()))),
+    match schema
+        .flattened_fields()
+        .iter()
+        .find(|f| matches!(f.data_type(), DataType::Dictionary(..)))
+    {
+        Some(field) => Err(Error::internal(format!(
+            "column \"{}\" has a dictionary type, which state tables cannot store",
+            field.name()
+        ))),
         None => Ok(()),
     }
 }

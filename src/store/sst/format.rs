@@ -113,10 +113,15 @@ pub(crate) fn decode_tail(tail: &[u8]) -> Result<(u32, u32), String> {
         return Err("the magic bytes at its end are missing".into());
     }
     if version > VERSION {
-        return Err(format!("it {} (format version {version}; this release reads {VERSION})", eddyline_protocol::codec::NEWER));
+        return Err(format!(
+            "it {} (format version {version}; this release reads {VERSION})",
+            eddyline_protocol::codec::NEWER
+        ));
     }
     if version == 0 {
-        return Err(format!("format version {version} is not known (this program reads {VERSION})"));
+        return Err(format!(
+            "format version {version} is not known (this program reads {VERSION})"
+        ));
     }
     Ok((len, sum))
 }
@@ -130,7 +135,9 @@ pub(crate) fn decode_footer(bytes: &[u8]) -> Result<Vec<SectionEntry>, String> {
         let table = TableId(reader.u32()?);
         let rows = reader.u64()?;
         let index = reader.part()?;
-        let filters = (0..reader.count(20)?).map(|_| Ok((reader.u32()?, reader.part()?))).collect::<Result<_, String>>()?;
+        let filters = (0..reader.count(20)?)
+            .map(|_| Ok((reader.u32()?, reader.part()?)))
+            .collect::<Result<_, String>>()?;
         sections.push(SectionEntry { table, rows, index, filters });
     }
     reader.end()?;
@@ -168,7 +175,8 @@ impl SectionIndex {
     /// Reads an index whose checksum was verified.
     pub(crate) fn decode(bytes: &[u8]) -> Result<SectionIndex, String> {
         let mut reader = SstByteReader { bytes };
-        let mut index = SectionIndex { schema: reader.bytes()?.to_vec(), ..SectionIndex::default() };
+        let mut index =
+            SectionIndex { schema: reader.bytes()?.to_vec(), ..SectionIndex::default() };
         for _ in 0..reader.count(53)? {
             index.blocks.push(BlockEntry {
                 part: reader.part()?,
@@ -182,23 +190,32 @@ impl SectionIndex {
             index.last_keys.push(reader.bytes()?.into());
         }
         if !reader.bytes.is_empty() {
-            index.wide_columns = (0..reader.count(4)?).map(|_| reader.u32().map(|column| column as usize)).collect::<Result<_, _>>()?;
+            index.wide_columns = (0..reader.count(4)?)
+                .map(|_| reader.u32().map(|column| column as usize))
+                .collect::<Result<_, _>>()?;
         }
         if !index.wide_columns.is_empty() {
-            index.wide_parts = index.blocks.iter().map(|_| reader.part()).collect::<Result<_, _>>()?;
+            index.wide_parts =
+                index.blocks.iter().map(|_| reader.part()).collect::<Result<_, _>>()?;
         }
         while !reader.bytes.is_empty() {
             let column = reader.u32()? as usize;
-            let bounds = index.blocks.iter().map(|_| Ok([reader.u64()? as i64, reader.u64()? as i64])).collect::<Result<_, String>>()?;
+            let bounds = index
+                .blocks
+                .iter()
+                .map(|_| Ok([reader.u64()? as i64, reader.u64()? as i64]))
+                .collect::<Result<_, String>>()?;
             index.zone_maps.push(ZoneMap { column, bounds });
         }
         Ok(index)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        let keys = self.first_keys.iter().chain(&self.last_keys).map(|k| k.len() + 32).sum::<usize>();
+        let keys =
+            self.first_keys.iter().chain(&self.last_keys).map(|k| k.len() + 32).sum::<usize>();
         self.schema.len()
-            + self.blocks.len() * (size_of::<BlockEntry>() + self.zone_maps.len() * size_of::<[i64; 2]>())
+            + self.blocks.len()
+                * (size_of::<BlockEntry>() + self.zone_maps.len() * size_of::<[i64; 2]>())
             + size_of_val(&self.wide_parts[..])
             + keys
     }
@@ -277,7 +294,12 @@ mod tests {
     fn sections() -> Vec<SectionEntry> {
         let part = |offset| SstExtent { offset, len: 7, crc: 9 };
         vec![
-            SectionEntry { table: TableId(3), rows: 10, index: part(1), filters: vec![(FULL_KEY, part(2)), (4, part(3))] },
+            SectionEntry {
+                table: TableId(3),
+                rows: 10,
+                index: part(1),
+                filters: vec![(FULL_KEY, part(2)), (4, part(3))],
+            },
             SectionEntry { table: TableId(9), rows: 1, index: part(4), filters: vec![] },
         ]
     }

@@ -17,7 +17,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 fn path(version: u32) -> PathBuf {
-    PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").unwrap()).join(format!("tests/data/sst-v{version}.sst"))
+    PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").unwrap())
+        .join(format!("tests/data/sst-v{version}.sst"))
 }
 
 /// Table 3: keys of one length, one epoch, a column of every kind. Table 8: keys of many lengths, many versions, tombstones.
@@ -29,10 +30,24 @@ fn blocks() -> Vec<(TableId, SortedBlock)> {
         ("bool", Arc::new(BooleanArray::from(vec![Some(true), None, Some(false)]))),
         ("text", Arc::new(StringArray::from(vec![Some("a"), Some(""), None]))),
         ("bytes", Arc::new(BinaryArray::from_opt_vec(vec![Some(b"\0x"), None, Some(b"")]))),
-        ("numeric", Arc::new(Decimal128Array::from(vec![Some(12345), None, Some(-1)]).with_precision_and_scale(38, 10).unwrap())),
+        (
+            "numeric",
+            Arc::new(
+                Decimal128Array::from(vec![Some(12345), None, Some(-1)])
+                    .with_precision_and_scale(38, 10)
+                    .unwrap(),
+            ),
+        ),
         ("time", Arc::new(TimestampMicrosecondArray::from(vec![1, 2, 3]).with_timezone("UTC"))),
         ("date", Arc::new(Date32Array::from(vec![1, 2, 3]))),
-        ("list", Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>(vec![Some(vec![Some(1), None]), None, Some(vec![])]))),
+        (
+            "list",
+            Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>(vec![
+                Some(vec![Some(1), None]),
+                None,
+                Some(vec![]),
+            ])),
+        ),
         (
             "struct",
             Arc::new(StructArray::from(vec![(
@@ -41,14 +56,20 @@ fn blocks() -> Vec<(TableId, SortedBlock)> {
             )])),
         ),
     ];
-    let wide = RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(n, a)| (n, a, true))).unwrap();
+    let wide =
+        RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(n, a)| (n, a, true)))
+            .unwrap();
     let first = SortedBlock {
         keys: BinaryArray::from_iter_values([[0u8, 1], [0, 2], [1, 0]]),
         epochs: BlockEpochs::Same(Epoch(77)),
         tombstones: None,
         rows: wide,
     };
-    let schema = Arc::new(Schema::new(vec![Field::new("n", DataType::Timestamp(TimeUnit::Microsecond, None), false)]));
+    let schema = Arc::new(Schema::new(vec![Field::new(
+        "n",
+        DataType::Timestamp(TimeUnit::Microsecond, None),
+        false,
+    )]));
     let values: ArrayRef = Arc::new(TimestampMicrosecondArray::from(vec![10, 11, 12, 13, 14]));
     let second = SortedBlock {
         keys: BinaryArray::from_iter_values([&b""[..], b"a", b"a", b"a", b"much longer key"]),
@@ -62,9 +83,15 @@ fn blocks() -> Vec<(TableId, SortedBlock)> {
 /// Table 9, since version 2: the flat columns of table 3, repeated until they compress.
 fn flat() -> SortedBlock {
     let wide = blocks().remove(0).1;
-    let rows =
-        arrow::compute::concat_batches(&wide.rows.schema(), vec![&wide.rows; 40]).unwrap().project(&[0, 1, 2, 3, 4, 5, 6, 7, 8]).unwrap();
-    SortedBlock { keys: BinaryArray::from_iter_values((0..120u64).map(u64::to_be_bytes)), rows, ..wide }
+    let rows = arrow::compute::concat_batches(&wide.rows.schema(), vec![&wide.rows; 40])
+        .unwrap()
+        .project(&[0, 1, 2, 3, 4, 5, 6, 7, 8])
+        .unwrap();
+    SortedBlock {
+        keys: BinaryArray::from_iter_values((0..120u64).map(u64::to_be_bytes)),
+        rows,
+        ..wide
+    }
 }
 
 /// Table 10, since version 3: two columns that do not compress, around a narrow one.
@@ -74,20 +101,35 @@ fn with_wide_columns() -> SortedBlock {
         Arc::new(StringArray::from_iter_values((0..120).map(hash)))
     };
     SortedBlock {
-        rows: RecordBatch::try_from_iter([("a", noise(0)), ("n", flat().rows.column(0).clone()), ("b", noise(1))]).unwrap(),
+        rows: RecordBatch::try_from_iter([
+            ("a", noise(0)),
+            ("n", flat().rows.column(0).clone()),
+            ("b", noise(1)),
+        ])
+        .unwrap(),
         ..flat()
     }
 }
 
 /// Table 11, since version 4: only the second column has a zone map.
 fn ascending() -> SortedBlock {
-    let column = |period: i64| Arc::new(Int64Array::from_iter_values((0..2000).map(|row| row % period - 5))) as ArrayRef;
+    let column = |period: i64| {
+        Arc::new(Int64Array::from_iter_values((0..2000).map(|row| row % period - 5))) as ArrayRef
+    };
     let rows = RecordBatch::try_from_iter([("a", column(7)), ("b", column(2000))]).unwrap();
-    SortedBlock { keys: BinaryArray::from_iter_values((0..2000u64).map(u64::to_be_bytes)), rows, ..flat() }
+    SortedBlock {
+        keys: BinaryArray::from_iter_values((0..2000u64).map(u64::to_be_bytes)),
+        rows,
+        ..flat()
+    }
 }
 
 fn build(version: u32) -> (Bytes, SstInfo) {
-    let sizes = crate::upload::SstOptions { block_bytes: if version == 1 { 64 } else { 4096 }, file_bytes: 1 << 20, format: version };
+    let sizes = crate::upload::SstOptions {
+        block_bytes: if version == 1 { 64 } else { 4096 },
+        file_bytes: 1 << 20,
+        format: version,
+    };
     let mut builder = SstBuilder::new(sizes).unwrap();
     for (table, block) in blocks()
         .into_iter()
@@ -107,17 +149,38 @@ async fn open(bytes: Bytes, info: SstInfo) -> Arc<SstFile> {
     Arc::new(SstFile::new(Arc::new(info), ReadContext::new(objects, 1 << 20, 0)))
 }
 
-async fn values_at(file: &Arc<SstFile>, epoch: u64, reverse: bool, keep_tombstones: bool) -> Vec<(Vec<u8>, i64, bool)> {
+async fn values_at(
+    file: &Arc<SstFile>,
+    epoch: u64,
+    reverse: bool,
+    keep_tombstones: bool,
+) -> Vec<(Vec<u8>, i64, bool)> {
     let range = (Bound::Unbounded, Bound::Unbounded);
-    let chain = FileChain { reverse, keep: 1, ..FileChain::new(TableId(8), VecDeque::from([file.clone()]), range.clone()) };
+    let chain = FileChain {
+        reverse,
+        keep: 1,
+        ..FileChain::new(TableId(8), VecDeque::from([file.clone()]), range.clone())
+    };
     let visible = Epoch(epoch);
-    let options =
-        MergeOptions { visible, range, keep_tombstones, reverse, keys: true, batch_rows: 2, slice_rows: 2, epoch: visible, history: None };
+    let options = MergeOptions {
+        visible,
+        range,
+        keep_tombstones,
+        reverse,
+        keys: true,
+        batch_rows: 2,
+        slice_rows: 2,
+        epoch: visible,
+        history: None,
+    };
     let mut reader = MergeReader::new(vec![BlockSource::Files(Box::new(chain))], options);
     let mut rows = vec![];
     while let Some(block) = reader.next().await.unwrap() {
         let values: &TimestampMicrosecondArray = block.rows.column(0).as_primitive();
-        rows.extend((0..block.len()).map(|r| (block.key(r).to_vec(), values.value(r), block.is_tombstone(r))));
+        rows.extend(
+            (0..block.len())
+                .map(|r| (block.key(r).to_vec(), values.value(r), block.is_tombstone(r))),
+        );
     }
     rows
 }
@@ -125,21 +188,34 @@ async fn values_at(file: &Arc<SstFile>, epoch: u64, reverse: bool, keep_tombston
 async fn check(file: Arc<SstFile>, version: u32) {
     if version > 3 {
         let index = &file.section(TableId(11)).await.unwrap().unwrap().index;
-        let maps = Vec::from_iter(index.zone_maps.iter().map(|map| (map.column, map.bounds[0], map.bounds.last().unwrap()[1])));
+        let maps = Vec::from_iter(
+            index
+                .zone_maps
+                .iter()
+                .map(|map| (map.column, map.bounds[0], map.bounds.last().unwrap()[1])),
+        );
         assert_eq!(maps, [(1, [-5, i64::from(index.blocks[0].rows) - 6], 1994)]);
     }
     if version > 2 {
         let section = file.section(TableId(10)).await.unwrap().unwrap();
         assert_eq!(section.index.wide_columns, [0, 2]);
         for columns in [&[0, 1, 2][..], &[1], &[2, 1]] {
-            let read = super::write::join(&file.blocks(&section, 0..section.index.blocks.len(), Some(columns)).await.unwrap()).unwrap();
+            let read = super::write::join(
+                &file.blocks(&section, 0..section.index.blocks.len(), Some(columns)).await.unwrap(),
+            )
+            .unwrap();
             assert_eq!(read.rows, with_wide_columns().rows.project(columns).unwrap());
         }
     }
     if version > 1 {
         let section = file.section(TableId(9)).await.unwrap().unwrap();
-        assert!(section.index.blocks.iter().all(|block| block.flags & super::format::IS_PACKED != 0));
-        let read = super::write::join(&file.blocks(&section, 0..section.index.blocks.len(), None).await.unwrap()).unwrap();
+        assert!(
+            section.index.blocks.iter().all(|block| block.flags & super::format::IS_PACKED != 0)
+        );
+        let read = super::write::join(
+            &file.blocks(&section, 0..section.index.blocks.len(), None).await.unwrap(),
+        )
+        .unwrap();
         assert_eq!((read.keys, read.rows), (flat().keys, flat().rows));
     }
     let expected = &blocks()[0].1;
@@ -151,7 +227,10 @@ async fn check(file: Arc<SstFile>, version: u32) {
     assert_eq!((&read.keys, &read.rows), (&expected.keys, &expected.rows));
     assert_eq!(read.epoch_range(), (Epoch(77), Epoch(77)));
     let projected = file.blocks(&section, 0..1, Some(&[10, 0])).await.unwrap();
-    assert_eq!(projected[0].rows, expected.rows.slice(0, projected[0].len()).project(&[10, 0]).unwrap());
+    assert_eq!(
+        projected[0].rows,
+        expected.rows.slice(0, projected[0].len()).project(&[10, 0]).unwrap()
+    );
     assert!(file.section(TableId(4)).await.unwrap().is_none());
 
     let row = |key: &[u8], value| (key.to_vec(), value, false);

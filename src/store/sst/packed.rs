@@ -5,11 +5,14 @@
 use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, SstByteReader, put_u32};
 use crate::block::{self, BlockEpochs, SortedBlock};
 use arrow::array::{
-    Array, ArrayData, ArrayRef, AsArray, BinaryArray, BinaryViewArray, BooleanArray, BooleanBufferBuilder, GenericByteArray,
-    NullBufferBuilder, StringViewArray, make_array,
+    Array, ArrayData, ArrayRef, AsArray, BinaryArray, BinaryViewArray, BooleanArray,
+    BooleanBufferBuilder, GenericByteArray, NullBufferBuilder, StringViewArray, make_array,
 };
 use arrow::buffer::{BooleanBuffer, Buffer, MutableBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
-use arrow::datatypes::{ArrowNativeType, BinaryType, ByteArrayType, DataType, LargeBinaryType, LargeUtf8Type, Schema, SchemaRef, Utf8Type};
+use arrow::datatypes::{
+    ArrowNativeType, BinaryType, ByteArrayType, DataType, LargeBinaryType, LargeUtf8Type, Schema,
+    SchemaRef, Utf8Type,
+};
 use eddyline_types::key::varying_bytes;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -31,7 +34,9 @@ type DecodeResult<T> = Result<T, String>;
 
 /// Whether an SST format packs a table's blocks. Those with nested columns are Arrow IPC messages.
 pub(crate) fn is_packed(schema: &Schema, format: u32) -> bool {
-    use DataType::{Binary, BinaryView, Boolean, FixedSizeBinary, LargeBinary, LargeUtf8, Utf8, Utf8View};
+    use DataType::{
+        Binary, BinaryView, Boolean, FixedSizeBinary, LargeBinary, LargeUtf8, Utf8, Utf8View,
+    };
     let is_flat = |of: &DataType| match of {
         Boolean | Utf8 | LargeUtf8 | Binary | LargeBinary | BinaryView | Utf8View => true,
         FixedSizeBinary(1..) => format >= 4,
@@ -41,7 +46,11 @@ pub(crate) fn is_packed(schema: &Schema, format: u32) -> bool {
 }
 
 fn fixed_width(of: &DataType) -> Option<usize> {
-    if let DataType::FixedSizeBinary(width @ 1..) = of { Some(*width as usize) } else { of.primitive_width() }
+    if let DataType::FixedSizeBinary(width @ 1..) = of {
+        Some(*width as usize)
+    } else {
+        of.primitive_width()
+    }
 }
 
 /// Encodes the blocks of one table.
@@ -58,8 +67,16 @@ pub(crate) struct BlockPacker {
 /// Appends the byte at one position of every value. With a constant width this compiles to vector instructions.
 fn extract_plane(values: &[u8], width: usize, at: usize, planes: &mut Vec<u8>) {
     match width {
-        4 => planes.extend(values.as_chunks().0.iter().map(|value| (u32::from_le_bytes(*value) >> (8 * at)) as u8)),
-        8 => planes.extend(values.as_chunks().0.iter().map(|value| (u32::from_le_bytes(half(value, at)) >> (8 * (at % 4))) as u8)),
+        4 => planes.extend(
+            values.as_chunks().0.iter().map(|value| (u32::from_le_bytes(*value) >> (8 * at)) as u8),
+        ),
+        8 => planes.extend(
+            values
+                .as_chunks()
+                .0
+                .iter()
+                .map(|value| (u32::from_le_bytes(half(value, at)) >> (8 * (at % 4))) as u8),
+        ),
         _ => planes.extend(values.chunks_exact(width).map(|value| value[at])),
     }
 }
@@ -76,7 +93,13 @@ impl BlockPacker {
         self.skips.resize(block.rows.num_columns() + 2, 0);
         match key_len {
             0 => self.variable(&block.keys, 0, out),
-            width => self.fixed(&block.keys.value_data()[block.keys.value_offsets()[0] as usize..][..width * block.len()], width, 0, out),
+            width => self.fixed(
+                &block.keys.value_data()[block.keys.value_offsets()[0] as usize..]
+                    [..width * block.len()],
+                width,
+                0,
+                out,
+            ),
         }
         if let BlockEpochs::Each(epochs) = &block.epochs {
             self.fixed(epochs.inner(), size_of::<u64>(), 1, out);
@@ -102,28 +125,52 @@ impl BlockPacker {
             DataType::LargeUtf8 => self.variable(column.as_string::<i64>(), number, out),
             DataType::Binary => self.variable(column.as_binary::<i32>(), number, out),
             DataType::LargeBinary => self.variable(column.as_binary::<i64>(), number, out),
-            DataType::Utf8View => self.variable(&GenericByteArray::<LargeUtf8Type>::from_iter(column.as_string_view()), number, out),
+            DataType::Utf8View => self.variable(
+                &GenericByteArray::<LargeUtf8Type>::from_iter(column.as_string_view()),
+                number,
+                out,
+            ),
             DataType::BinaryView => {
                 let numbers = column.as_binary_view();
                 let are_inline = numbers.total_buffer_bytes_used() == 0;
                 out.push(are_inline.into());
                 match are_inline {
                     true => self.fixed(numbers.views().inner(), size_of::<u128>(), number, out),
-                    false => self.variable(&GenericByteArray::<BinaryType>::from_iter(numbers), number, out),
+                    false => self.variable(
+                        &GenericByteArray::<BinaryType>::from_iter(numbers),
+                        number,
+                        out,
+                    ),
                 }
             }
             primitive => {
-                let (data, width) = (column.to_data(), fixed_width(primitive).expect("the schema is flat"));
-                self.fixed(&data.buffers()[0][data.offset() * width..][..data.len() * width], width, number, out);
+                let (data, width) =
+                    (column.to_data(), fixed_width(primitive).expect("the schema is flat"));
+                self.fixed(
+                    &data.buffers()[0][data.offset() * width..][..data.len() * width],
+                    width,
+                    number,
+                    out,
+                );
             }
         }
     }
 
-    fn variable<T: ByteArrayType>(&mut self, array: &GenericByteArray<T>, number: usize, out: &mut Vec<u8>) {
-        let lengths: Vec<u32> = array.offsets().lengths().map(|length| (length as u32).to_le()).collect();
+    fn variable<T: ByteArrayType>(
+        &mut self,
+        array: &GenericByteArray<T>,
+        number: usize,
+        out: &mut Vec<u8>,
+    ) {
+        let lengths: Vec<u32> =
+            array.offsets().lengths().map(|length| (length as u32).to_le()).collect();
         self.fixed(&Buffer::from_vec(lengths), size_of::<u32>(), number, out);
         let offsets = array.value_offsets();
-        self.stream(&array.value_data()[offsets[0].as_usize()..offsets[array.len()].as_usize()], Some(number), out);
+        self.stream(
+            &array.value_data()[offsets[0].as_usize()..offsets[array.len()].as_usize()],
+            Some(number),
+            out,
+        );
     }
 
     fn fixed(&mut self, values: &[u8], width: usize, number: usize, out: &mut Vec<u8>) {
@@ -149,14 +196,18 @@ impl BlockPacker {
     /// `column`: the one whose history decides whether LZ4 is tried; `None`: it is not.
     fn stream(&mut self, bytes: &[u8], column: Option<usize>, out: &mut Vec<u8>) {
         let mut stored = (RAW, bytes);
-        match column.filter(|_| bytes.len() >= MIN_COMPRESSED).map(|column| &mut self.skips[column]) {
+        match column.filter(|_| bytes.len() >= MIN_COMPRESSED).map(|column| &mut self.skips[column])
+        {
             None => {}
             Some(skip @ 1..) => *skip -= 1,
             Some(skip) => {
-                let room = lz4_flex::block::get_maximum_output_size(bytes.len()).max(self.compressed.len());
+                let room = lz4_flex::block::get_maximum_output_size(bytes.len())
+                    .max(self.compressed.len());
                 self.compressed.resize(room, 0);
                 match lz4_flex::block::compress_into(bytes, &mut self.compressed) {
-                    Ok(length) if length < bytes.len() / 8 * 7 => stored = (LZ4, &self.compressed[..length]),
+                    Ok(length) if length < bytes.len() / 8 * 7 => {
+                        stored = (LZ4, &self.compressed[..length])
+                    }
                     _ => *skip = SKIPPED_BLOCKS,
                 }
             }
@@ -190,10 +241,15 @@ pub(crate) fn decode(
     let rows = block[0].rows;
     let keys = match entry.key_len as usize {
         0 => variable::<BinaryType>(block, None)?,
-        width if width.saturating_mul(rows) > i32::MAX as usize => return Err("its keys are too long".into()),
-        width => {
-            BinaryArray::try_new(OffsetBuffer::from_repeated_length(width, rows), fixed(block, width)?, None).map_err(|e| e.to_string())?
+        width if width.saturating_mul(rows) > i32::MAX as usize => {
+            return Err("its keys are too long".into());
         }
+        width => BinaryArray::try_new(
+            OffsetBuffer::from_repeated_length(width, rows),
+            fixed(block, width)?,
+            None,
+        )
+        .map_err(|e| e.to_string())?,
     };
     let epochs = match entry.flags & HAS_EPOCHS {
         0 => BlockEpochs::Same(entry.epochs.0),
@@ -201,10 +257,22 @@ pub(crate) fn decode(
     };
     let tombstones = (entry.flags & HAS_TOMBSTONES != 0).then(|| bits(block)).transpose()?;
     let stored = block[0].columns(schema.fields().len(), wide)?;
-    let shown = columns.map_or(Ok(schema.clone()), |columns| schema.project(columns).map(Arc::new)).map_err(|e| e.to_string())?;
-    let array = |at: usize| column(&mut [stored[columns.map_or(at, |columns| columns[at])]], shown.field(at).data_type());
+    let shown = columns
+        .map_or(Ok(schema.clone()), |columns| schema.project(columns).map(Arc::new))
+        .map_err(|e| e.to_string())?;
+    let array = |at: usize| {
+        column(
+            &mut [stored[columns.map_or(at, |columns| columns[at])]],
+            shown.field(at).data_type(),
+        )
+    };
     let arrays = (0..shown.fields().len()).map(array).collect::<DecodeResult<_>>()?;
-    Ok(SortedBlock { keys, epochs, tombstones, rows: block::batch(shown, arrays, rows).map_err(|e| e.to_string())? })
+    Ok(SortedBlock {
+        keys,
+        epochs,
+        tombstones,
+        rows: block::batch(shown, arrays, rows).map_err(|e| e.to_string())?,
+    })
 }
 
 /// The unread bytes of a block, or of one of its columns.
@@ -224,7 +292,12 @@ impl<'a> PackedPart<'a> {
     }
 
     /// Finds the `count` columns of a block, and decodes nothing.
-    pub(crate) fn locate(entry: &BlockEntry, count: usize, bytes: &'a [u8], wide: WideColumns<'a>) -> DecodeResult<Vec<Self>> {
+    pub(crate) fn locate(
+        entry: &BlockEntry,
+        count: usize,
+        bytes: &'a [u8],
+        wide: WideColumns<'a>,
+    ) -> DecodeResult<Vec<Self>> {
         let mut block = Self::of_block(entry, bytes)?;
         match entry.key_len as usize {
             0 => block.skip_fixed(size_of::<u32>()).and_then(|()| block.skip_stream())?,
@@ -276,7 +349,11 @@ impl<'a> PackedPart<'a> {
             }
             _ => return Err("a column cannot be decompressed".into()),
         };
-        if bytes.len() == length { Ok(bytes) } else { Err("a column has another length than its rows".into()) }
+        if bytes.len() == length {
+            Ok(bytes)
+        } else {
+            Err("a column has another length than its rows".into())
+        }
     }
 
     fn append_planes(&mut self, width: usize, values: &mut MutableBuffer) -> DecodeResult<()> {
@@ -286,7 +363,10 @@ impl<'a> PackedPart<'a> {
         let start = values.len();
         values.repeat_slice_n_times(first, self.rows);
         for (at, plane) in positions().zip(planes.chunks_exact(self.rows)) {
-            values.as_slice_mut()[start..].chunks_exact_mut(width).zip(plane).for_each(|(value, byte)| value[at] = *byte);
+            values.as_slice_mut()[start..]
+                .chunks_exact_mut(width)
+                .zip(plane)
+                .for_each(|(value, byte)| value[at] = *byte);
         }
         Ok(())
     }
@@ -313,11 +393,20 @@ pub(crate) fn column(parts: &mut [PackedPart<'_>], of: &DataType) -> DecodeResul
         DataType::LargeUtf8 => Arc::new(variable::<LargeUtf8Type>(parts, nulls)?),
         DataType::Binary => Arc::new(variable::<BinaryType>(parts, nulls)?),
         DataType::LargeBinary => Arc::new(variable::<LargeBinaryType>(parts, nulls)?),
-        DataType::Utf8View => Arc::new(StringViewArray::from(&variable::<LargeUtf8Type>(parts, nulls)?)),
+        DataType::Utf8View => {
+            Arc::new(StringViewArray::from(&variable::<LargeUtf8Type>(parts, nulls)?))
+        }
         DataType::BinaryView => views(parts, nulls)?,
         other => {
             let values = fixed(parts, fixed_width(other).ok_or("a nested column is packed")?)?;
-            make_array(ArrayData::builder(of.clone()).len(rows).add_buffer(values).nulls(nulls).build().map_err(|e| e.to_string())?)
+            make_array(
+                ArrayData::builder(of.clone())
+                    .len(rows)
+                    .add_buffer(values)
+                    .nulls(nulls)
+                    .build()
+                    .map_err(|e| e.to_string())?,
+            )
         }
     };
     parts.iter().try_for_each(|part| part.reader.end()).map(|()| array)
@@ -332,10 +421,14 @@ fn views(parts: &mut [PackedPart<'_>], nulls: Option<NullBuffer>) -> DecodeResul
         start += total_rows(alike);
         arrays.push(match alike.iter_mut().try_fold(0, |_, part| part.reader.u8())? {
             0 => BinaryViewArray::from(&variable::<BinaryType>(alike, nulls)?),
-            _ => BinaryViewArray::try_new(fixed(alike, size_of::<u128>())?.into(), Vec::new(), nulls).map_err(|e| e.to_string())?,
+            _ => {
+                BinaryViewArray::try_new(fixed(alike, size_of::<u128>())?.into(), Vec::new(), nulls)
+                    .map_err(|e| e.to_string())?
+            }
         });
     }
-    arrow::compute::concat(&Vec::from_iter(arrays.iter().map(|array| array as &dyn Array))).map_err(|e| e.to_string())
+    arrow::compute::concat(&Vec::from_iter(arrays.iter().map(|array| array as &dyn Array)))
+        .map_err(|e| e.to_string())
 }
 
 fn bits(parts: &mut [PackedPart<'_>]) -> DecodeResult<BooleanBuffer> {
@@ -346,12 +439,17 @@ fn bits(parts: &mut [PackedPart<'_>]) -> DecodeResult<BooleanBuffer> {
     Ok(bits.finish())
 }
 
-fn variable<T: ByteArrayType>(parts: &mut [PackedPart<'_>], nulls: Option<NullBuffer>) -> DecodeResult<GenericByteArray<T>> {
+fn variable<T: ByteArrayType>(
+    parts: &mut [PackedPart<'_>],
+    nulls: Option<NullBuffer>,
+) -> DecodeResult<GenericByteArray<T>> {
     let lengths: ScalarBuffer<u32> = fixed(parts, size_of::<u32>())?.into();
     let lengths = || lengths.iter().map(|length| u32::from_le(*length) as usize);
     let total: usize = lengths().sum();
     let stored: usize = parts.iter().map(|part| part.reader.bytes.len()).sum();
-    T::Offset::from_usize(total).filter(|_| total / MAX_RATIO <= stored).ok_or("its values are too long")?;
+    T::Offset::from_usize(total)
+        .filter(|_| total / MAX_RATIO <= stored)
+        .ok_or("its values are too long")?;
     let offsets = OffsetBuffer::<T::Offset>::from_lengths(lengths());
     let mut values = Vec::new();
     let mut end = 0;
@@ -386,28 +484,42 @@ mod tests {
     use super::*;
     use crate::sst::encode::BlockEncoder;
     use arrow::array::{
-        Decimal256Array, FixedSizeBinaryArray, Float64Array, Int16Array, Int64Array, LargeBinaryArray, RecordBatch, StringArray,
+        Decimal256Array, FixedSizeBinaryArray, Float64Array, Int16Array, Int64Array,
+        LargeBinaryArray, RecordBatch, StringArray,
     };
     use arrow::datatypes::i256;
     use rand::RngExt;
 
     fn random_block(seed: u64) -> SortedBlock {
         let mut random = eddyline_env::random::seeded(seed);
-        let (rows, shift, has_nulls) = (random.random_range(2..700), random.random_range(0..64), random.random_bool(0.5));
-        let numbers: Vec<Option<i64>> =
-            (0..rows).map(|_| Some(random.random::<i64>() >> shift).filter(|n| !has_nulls || n % 5 != 0)).collect();
+        let (rows, shift, has_nulls) =
+            (random.random_range(2..700), random.random_range(0..64), random.random_bool(0.5));
+        let numbers: Vec<Option<i64>> = (0..rows)
+            .map(|_| Some(random.random::<i64>() >> shift).filter(|n| !has_nulls || n % 5 != 0))
+            .collect();
         let numbers = || numbers.iter().copied();
         let columns: [ArrayRef; 8] = [
             Arc::new(numbers().map(|n| n.map(i64::saturating_abs)).collect::<Int64Array>()),
             Arc::new(numbers().map(|n| n.map(|n| n as i16)).collect::<Int16Array>()),
             Arc::new(numbers().map(|n| n.map(|n| n as f64)).collect::<Float64Array>()),
-            Arc::new(numbers().map(|n| n.map(|n| i256::from_i128(n.unsigned_abs().into()))).collect::<Decimal256Array>()),
+            Arc::new(
+                numbers()
+                    .map(|n| n.map(|n| i256::from_i128(n.unsigned_abs().into())))
+                    .collect::<Decimal256Array>(),
+            ),
             Arc::new(numbers().map(|n| n.map(|n| n % 2 == 0)).collect::<BooleanArray>()),
-            Arc::new(numbers().map(|n| n.map(|n| "äb".repeat(n.rem_euclid(200) as usize))).collect::<StringArray>()),
+            Arc::new(
+                numbers()
+                    .map(|n| n.map(|n| "äb".repeat(n.rem_euclid(200) as usize)))
+                    .collect::<StringArray>(),
+            ),
             Arc::new(numbers().map(|n| n.map(i64::to_le_bytes)).collect::<LargeBinaryArray>()),
             Arc::new(
-                FixedSizeBinaryArray::try_from_sparse_iter_with_size(numbers().map(|n| n.map(|n| i128::from(n).to_be_bytes())), 16)
-                    .unwrap(),
+                FixedSizeBinaryArray::try_from_sparse_iter_with_size(
+                    numbers().map(|n| n.map(|n| i128::from(n).to_be_bytes())),
+                    16,
+                )
+                .unwrap(),
             ),
         ];
         let digits = random.random_range(0..30);
@@ -415,7 +527,10 @@ mod tests {
             keys: BinaryArray::from_iter_values((0..rows).map(|row| format!("{row:0digits$}"))),
             epochs: BlockEpochs::Each((0..rows as u64).collect()),
             tombstones: Some((0..rows).map(|row| row % 7 == 3).collect()),
-            rows: RecordBatch::try_from_iter_with_nullable(columns.map(|column| ("c", column, true))).unwrap(),
+            rows: RecordBatch::try_from_iter_with_nullable(
+                columns.map(|column| ("c", column, true)),
+            )
+            .unwrap(),
         };
         let start = random.random_range(0..rows);
         block.slice(start, random.random_range(1..=rows - start))
@@ -426,22 +541,40 @@ mod tests {
         let mut encoder = BlockEncoder::new(4).unwrap();
         for seed in 0..300 {
             let (block, mut bytes) = (random_block(seed), Vec::new());
-            let (entry, schema) = (encoder.encode(&block, &mut bytes).unwrap(), block.rows.schema());
+            let (entry, schema) =
+                (encoder.encode(&block, &mut bytes).unwrap(), block.rows.schema());
             let read = decode(&entry, &schema, None, &bytes, WideColumns::default()).unwrap();
-            assert_eq!((&read.keys, &read.rows, &read.tombstones), (&block.keys, &block.rows, &block.tombstones), "seed {seed}");
+            assert_eq!(
+                (&read.keys, &read.rows, &read.tombstones),
+                (&block.keys, &block.rows, &block.tombstones),
+                "seed {seed}"
+            );
             assert!((0..block.len()).all(|row| read.epoch(row) == block.epoch(row)));
             assert_eq!(
-                decode(&entry, &schema, Some(&[5, 0]), &bytes, WideColumns::default()).unwrap().rows,
+                decode(&entry, &schema, Some(&[5, 0]), &bytes, WideColumns::default())
+                    .unwrap()
+                    .rows,
                 block.rows.project(&[5, 0]).unwrap()
             );
-            let parts = PackedPart::locate(&entry, schema.fields().len(), &bytes, WideColumns::default()).unwrap();
+            let parts =
+                PackedPart::locate(&entry, schema.fields().len(), &bytes, WideColumns::default())
+                    .unwrap();
             for (part, values) in parts.into_iter().zip(block.rows.columns()) {
-                assert_eq!(&column(&mut [part; 2], values.data_type()).unwrap(), &arrow::compute::concat(&[values, values]).unwrap());
+                assert_eq!(
+                    &column(&mut [part; 2], values.data_type()).unwrap(),
+                    &arrow::compute::concat(&[values, values]).unwrap()
+                );
             }
             for at in (0..bytes.len()).step_by(bytes.len() / 20 + 1) {
-                assert!(decode(&entry, &schema, None, &bytes[..at], WideColumns::default()).is_err());
+                assert!(
+                    decode(&entry, &schema, None, &bytes[..at], WideColumns::default()).is_err()
+                );
                 bytes[at] ^= 0x55;
-                assert!(decode(&entry, &schema, None, &bytes, WideColumns::default()).ok().is_none_or(|other| other.len() == block.len()));
+                assert!(
+                    decode(&entry, &schema, None, &bytes, WideColumns::default())
+                        .ok()
+                        .is_none_or(|other| other.len() == block.len())
+                );
                 bytes[at] ^= 0x55;
             }
         }

@@ -3,7 +3,9 @@
 //! An error of kind `Corruption` names object, table and block. Nothing is trusted before its checksum was verified.
 
 use super::encode::{EncodedBlock, decode, decode_schema};
-use super::format::{FULL_KEY, SectionEntry, SectionIndex, SstExtent, TAIL, crc, decode_footer, decode_tail};
+use super::format::{
+    FULL_KEY, SectionEntry, SectionIndex, SstExtent, TAIL, crc, decode_footer, decode_tail,
+};
 use crate::block::{SortedBlock, key_prefix};
 use crate::cache::BlockCache;
 use crate::filter::BloomFilter;
@@ -50,7 +52,11 @@ pub(crate) struct ReadContext {
 }
 
 impl ReadContext {
-    pub(crate) fn new(objects: ObjectStorage, cache_bytes: usize, prefetch_bytes: usize) -> Arc<Self> {
+    pub(crate) fn new(
+        objects: ObjectStorage,
+        cache_bytes: usize,
+        prefetch_bytes: usize,
+    ) -> Arc<Self> {
         let cache = BlockCache::new(cache_bytes);
         let prefetch = PrefetchBudget::new(prefetch_bytes);
         Arc::new(ReadContext { objects, cache, prefetch, recent_reads: RecentReads::default() })
@@ -93,23 +99,36 @@ pub(crate) struct SstSection {
 impl SstSection {
     pub(crate) fn memory_bytes(&self) -> usize {
         let prefix = self.prefix.as_ref().map_or(0, |(_, filter)| filter.memory_bytes());
-        self.index.memory_bytes() + self.filter.memory_bytes() + prefix + size_of_val(&self.last_prefixes[..]) + 1024
+        self.index.memory_bytes()
+            + self.filter.memory_bytes()
+            + prefix
+            + size_of_val(&self.last_prefixes[..])
+            + 1024
     }
 
     /// Whether some of these columns (`None`: all) are stored apart.
     pub(crate) fn has_wide(&self, columns: Option<&[usize]>) -> bool {
-        self.index.wide_columns.iter().any(|wide| columns.is_none_or(|columns| columns.contains(wide)))
+        self.index
+            .wide_columns
+            .iter()
+            .any(|wide| columns.is_none_or(|columns| columns.contains(wide)))
     }
 
     /// The stored size of a block, with or without its wide columns.
     pub(crate) fn block_bytes(&self, number: usize, with_wide: bool) -> usize {
         self.index.blocks[number].part.len as usize
-            + self.index.wide_parts.get(number).filter(|_| with_wide).map_or(0, |part| part.len as usize)
+            + self
+                .index
+                .wide_parts
+                .get(number)
+                .filter(|_| with_wide)
+                .map_or(0, |part| part.len as usize)
     }
 
     /// The block that holds the key, if any does.
     pub(crate) fn block_of(&self, key: &[u8]) -> Option<usize> {
-        Some(self.first_block_from(key)).filter(|block| self.index.first_keys.get(*block).is_some_and(|first| **first <= *key))
+        Some(self.first_block_from(key))
+            .filter(|block| self.index.first_keys.get(*block).is_some_and(|first| **first <= *key))
     }
 
     /// The first block that does not end before the key.
@@ -160,31 +179,50 @@ impl SstFile {
 
     /// Whether no read of this file needs the network.
     pub(crate) fn is_local(&self) -> bool {
-        self.whole.get().is_some() || self.spilled.is_some() || self.context.objects.is_local(&self.info.object, &(0..self.info.size_bytes))
+        self.whole.get().is_some()
+            || self.spilled.is_some()
+            || self.context.objects.is_local(&self.info.object, &(0..self.info.size_bytes))
     }
 
     /// Copies the sections of some tables into the disk cache.
-    pub(crate) async fn download(self: &Arc<Self>, is_wanted: impl Fn(TableId) -> bool) -> Result<()> {
+    pub(crate) async fn download(
+        self: &Arc<Self>,
+        is_wanted: impl Fn(TableId) -> bool,
+    ) -> Result<()> {
         if self.is_local() {
             return Ok(());
         }
         let mut ranges = vec![0..self.info.size_bytes];
-        if self.info.size_bytes <= CACHED_WHOLE_READ || !self.info.tables.iter().all(|part| is_wanted(part.table)) {
+        if self.info.size_bytes <= CACHED_WHOLE_READ
+            || !self.info.tables.iter().all(|part| is_wanted(part.table))
+        {
             let sections = self.footer().await?;
             let mut start = 0;
-            let all = sections.iter().map(|entry| (entry.table, std::mem::replace(&mut start, entry.index.range().end)..start));
+            let all = sections.iter().map(|entry| {
+                (entry.table, std::mem::replace(&mut start, entry.index.range().end)..start)
+            });
             ranges = all.filter(|(table, _)| is_wanted(*table)).map(|(_, range)| range).collect();
         }
-        self.context.objects.download(&self.info.object, self.info.size_bytes, &ranges).await.map_err(|e| self.missing(e))
+        self.context
+            .objects
+            .download(&self.info.object, self.info.size_bytes, &ranges)
+            .await
+            .map_err(|e| self.missing(e))
     }
 
     /// Counts the blocks that point reads fetch from a remote store. See [`MISS_COST_BYTES`].
     pub(crate) fn count_misses(self: &Arc<Self>, section: &SstSection, numbers: &[usize]) {
         let objects = &self.context.objects;
         let size = self.info.size_bytes;
-        let misses = numbers.iter().filter(|number| !objects.is_local(&self.info.object, &section.index.blocks[**number].part.range()));
+        let misses = numbers.iter().filter(|number| {
+            !objects.is_local(&self.info.object, &section.index.blocks[**number].part.range())
+        });
         let cost = misses.count() as u64 * MISS_COST_BYTES;
-        let has_room = || objects.disk_cache_stats().is_some_and(|cache| cache.used_bytes + size <= cache.capacity_bytes);
+        let has_room = || {
+            objects
+                .disk_cache_stats()
+                .is_some_and(|cache| cache.used_bytes + size <= cache.capacity_bytes)
+        };
         if self.misses.fetch_add(cost, Ordering::Relaxed) % size + cost >= size && has_room() {
             let file = self.clone();
             // After a failure, reads go on fetching what they need.
@@ -193,7 +231,10 @@ impl SstFile {
     }
 
     pub(crate) fn corrupt(&self, what: impl std::fmt::Display) -> Error {
-        let error = eddyline_protocol::codec::unreadable(format_args!("object \"{}\"", self.info.object), what);
+        let error = eddyline_protocol::codec::unreadable(
+            format_args!("object \"{}\"", self.info.object),
+            what,
+        );
         if error.hint().is_some() {
             return error;
         }
@@ -215,33 +256,58 @@ impl SstFile {
     }
 
     async fn read_all(&self, ranges: Vec<Range<u64>>, again: bool) -> Result<Vec<Bytes>> {
-        if let Some(range) = ranges.iter().find(|range| range.start > range.end || range.end > self.info.size_bytes) {
-            return Err(self.corrupt(format!("bytes {} to {} are outside of it", range.start, range.end)));
+        if let Some(range) =
+            ranges.iter().find(|range| range.start > range.end || range.end > self.info.size_bytes)
+        {
+            return Err(
+                self.corrupt(format!("bytes {} to {} are outside of it", range.start, range.end))
+            );
         }
         if let Some(whole) = self.whole.get().filter(|_| !again) {
-            return Ok(ranges.into_iter().map(|range| whole.slice(range.start as usize..range.end as usize)).collect());
+            return Ok(ranges
+                .into_iter()
+                .map(|range| whole.slice(range.start as usize..range.end as usize))
+                .collect());
         }
         if let Some((file, offset)) = &self.spilled {
-            let reads: Vec<_> = ranges.iter().map(|range| file.read(offset + range.start..offset + range.end)).collect();
+            let reads: Vec<_> = ranges
+                .iter()
+                .map(|range| file.read(offset + range.start..offset + range.end))
+                .collect();
             return futures::future::try_join_all(reads).await;
         }
         if !again
             && self.info.size_bytes > TAIL_READ
-            && let Some(file) = self.local.get_or_init(|| self.context.objects.open_local(&self.info.object)).await
-            && let Some(resident) = self.context.objects.get_resident(&self.info.object, file, &ranges)?
+            && let Some(file) =
+                self.local.get_or_init(|| self.context.objects.open_local(&self.info.object)).await
+            && let Some(resident) =
+                self.context.objects.get_resident(&self.info.object, file, &ranges)?
         {
             return Ok(resident);
         }
-        self.context.objects.get_ranges(&self.info.object, self.info.size_bytes, ranges, again).await.map_err(|e| self.missing(e))
+        self.context
+            .objects
+            .get_ranges(&self.info.object, self.info.size_bytes, ranges, again)
+            .await
+            .map_err(|e| self.missing(e))
     }
 
     /// Reads parts concurrently, adjacent ones together, and verifies their checksums. `what` names the part at a position.
-    async fn parts(&self, parts: &[SstExtent], what: impl Fn(usize) -> String) -> Result<Vec<Bytes>> {
+    async fn parts(
+        &self,
+        parts: &[SstExtent],
+        what: impl Fn(usize) -> String,
+    ) -> Result<Vec<Bytes>> {
         let mut ranges = Vec::<Range<u64>>::new();
         let mut places = Vec::with_capacity(parts.len());
         for part in parts {
             match ranges.last_mut() {
-                Some(last) if last.end == part.offset && part.range().end - last.start <= MAX_READ_BYTES => last.end = part.range().end,
+                Some(last)
+                    if last.end == part.offset
+                        && part.range().end - last.start <= MAX_READ_BYTES =>
+                {
+                    last.end = part.range().end
+                }
                 _ => ranges.push(part.range()),
             }
             let last = ranges.len() - 1;
@@ -254,7 +320,9 @@ impl SstFile {
             let mut reads = 1;
             while crc(&read[range][own.clone()]) != part.crc {
                 if reads == READ_ATTEMPTS {
-                    return Err(self.corrupt(format!("the checksum of {} is wrong", what(verified.len()))));
+                    return Err(
+                        self.corrupt(format!("the checksum of {} is wrong", what(verified.len())))
+                    );
                 }
                 // Its neighbours are probably damaged too.
                 read[range] = self.read(ranges[range].clone(), true).await?;
@@ -272,11 +340,18 @@ impl SstFile {
                 return Ok(sections);
             }
             let mut open = self.clone().open().boxed();
-            let ended = |e| Error::internal(format!("the task that opens object \"{}\" ended: {e}", self.info.object));
+            let ended = |e| {
+                Error::internal(format!(
+                    "the task that opens object \"{}\" ended: {e}",
+                    self.info.object
+                ))
+            };
             match open.as_mut().now_or_never() {
                 Some(opened) => opened?,
                 // Other readers wait for this read, and the caller may be a stream that nobody polls, such as an idle cursor's.
-                None => AbortOnDropHandle::new(spawn::task("sst-open", open)).await.map_err(ended)??,
+                None => {
+                    AbortOnDropHandle::new(spawn::task("sst-open", open)).await.map_err(ended)??
+                }
             }
         }
     }
@@ -287,7 +362,9 @@ impl SstFile {
             let mut reads = 1;
             loop {
                 match self.read_footer(reads > 1).await {
-                    Err(e) if e.kind() == ErrorKind::Corruption && reads < READ_ATTEMPTS => reads += 1,
+                    Err(e) if e.kind() == ErrorKind::Corruption && reads < READ_ATTEMPTS => {
+                        reads += 1
+                    }
                     result => return result,
                 }
             }
@@ -309,9 +386,13 @@ impl SstFile {
             _ => TAIL_READ,
         };
         let end = self.read(size.saturating_sub(wanted)..size, again).await?;
-        let (rest, tail) = end.split_at_checked(end.len().wrapping_sub(TAIL)).ok_or_else(|| self.corrupt("it is too short"))?;
+        let (rest, tail) = end
+            .split_at_checked(end.len().wrapping_sub(TAIL))
+            .ok_or_else(|| self.corrupt("it is too short"))?;
         let (len, sum) = decode_tail(tail).map_err(|e| self.corrupt(e))?;
-        let start = (size - TAIL as u64).checked_sub(len.into()).ok_or_else(|| self.corrupt("its footer is longer than the file"))?;
+        let start = (size - TAIL as u64)
+            .checked_sub(len.into())
+            .ok_or_else(|| self.corrupt("its footer is longer than the file"))?;
         let bytes = match rest.len().checked_sub(len as usize) {
             Some(at) => Bytes::copy_from_slice(&rest[at..]),
             None => self.read(start..size - TAIL as u64, again).await?,
@@ -319,7 +400,8 @@ impl SstFile {
         if crc(&bytes) != sum {
             return Err(self.corrupt("the checksum of its footer is wrong"));
         }
-        let sections = decode_footer(&bytes).map_err(|e| self.corrupt(format!("its footer cannot be read, {e}")))?;
+        let sections = decode_footer(&bytes)
+            .map_err(|e| self.corrupt(format!("its footer cannot be read, {e}")))?;
         if end.len() as u64 == size && size <= WHOLE_READ {
             // If the cell is already set, it has the same bytes.
             let _ = self.whole.set(end);
@@ -328,18 +410,30 @@ impl SstFile {
     }
 
     /// A table's metadata, through the cache; `None` if the file has nothing of the table.
-    pub(crate) async fn section(self: &Arc<Self>, table: TableId) -> Result<Option<Arc<SstSection>>> {
+    pub(crate) async fn section(
+        self: &Arc<Self>,
+        table: TableId,
+    ) -> Result<Option<Arc<SstSection>>> {
         self.load_section(table, true).await
     }
 
     /// The same for a scan. That of a temporary file would only evict entries that are read again.
-    pub(crate) async fn scanned_section(self: &Arc<Self>, table: TableId) -> Result<Option<Arc<SstSection>>> {
+    pub(crate) async fn scanned_section(
+        self: &Arc<Self>,
+        table: TableId,
+    ) -> Result<Option<Arc<SstSection>>> {
         self.load_section(table, self.spilled.is_none()).await
     }
 
-    async fn load_section(self: &Arc<Self>, table: TableId, fills_cache: bool) -> Result<Option<Arc<SstSection>>> {
+    async fn load_section(
+        self: &Arc<Self>,
+        table: TableId,
+        fills_cache: bool,
+    ) -> Result<Option<Arc<SstSection>>> {
         let sections = self.footer().await?;
-        let Ok(at) = sections.binary_search_by_key(&table, |entry| entry.table) else { return Ok(None) };
+        let Ok(at) = sections.binary_search_by_key(&table, |entry| entry.table) else {
+            return Ok(None);
+        };
         let entry = &sections[at];
         let key = (self.id, entry.index.offset);
         if let Some(section) = self.context.cache.section(key) {
@@ -356,16 +450,25 @@ impl SstFile {
         {
             return Ok(Some(section));
         }
-        let parts: Vec<SstExtent> = entry.filters.iter().map(|(_, part)| *part).chain([entry.index]).collect();
-        let what = |at| format!("{} of table {table}", if at < entry.filters.len() { "a filter" } else { "the index" });
+        let parts: Vec<SstExtent> =
+            entry.filters.iter().map(|(_, part)| *part).chain([entry.index]).collect();
+        let what = |at| {
+            format!(
+                "{} of table {table}",
+                if at < entry.filters.len() { "a filter" } else { "the index" }
+            )
+        };
         let mut read = Box::pin(self.parts(&parts, what)).await?;
         let bytes = read.pop().unwrap_or_default();
-        let index = SectionIndex::decode(&bytes).map_err(|e| self.corrupt(format!("the index of table {table} cannot be read, {e}")))?;
-        let schema = decode_schema(&index.schema).map_err(|e| self.corrupt(format!("the schema of table {table} cannot be read: {e}")))?;
+        let index = SectionIndex::decode(&bytes)
+            .map_err(|e| self.corrupt(format!("the index of table {table} cannot be read, {e}")))?;
+        let schema = decode_schema(&index.schema).map_err(|e| {
+            self.corrupt(format!("the schema of table {table} cannot be read: {e}"))
+        })?;
         let (mut full, mut prefix) = (None, None);
         for ((covers, _), bytes) in entry.filters.iter().zip(read) {
-            let filter =
-                BloomFilter::from_bytes(&bytes).ok_or_else(|| self.corrupt(format!("a filter of table {table} cannot be read")))?;
+            let filter = BloomFilter::from_bytes(&bytes)
+                .ok_or_else(|| self.corrupt(format!("a filter of table {table} cannot be read")))?;
             match *covers {
                 FULL_KEY => full = Some(filter),
                 bytes => prefix = Some((bytes as usize, filter)),
@@ -390,7 +493,11 @@ impl SstFile {
     }
 
     /// A whole block if it is in memory.
-    pub(crate) fn cached_block(&self, section: &SstSection, number: usize) -> Option<Arc<SortedBlock>> {
+    pub(crate) fn cached_block(
+        &self,
+        section: &SstSection,
+        number: usize,
+    ) -> Option<Arc<SortedBlock>> {
         self.context.cache.block((self.id, section.index.blocks[number].part.offset))
     }
 
@@ -400,8 +507,17 @@ impl SstFile {
     }
 
     /// The cache key of a row group's column, or of its keys: the offset of its first block, with a tag above all offsets.
-    pub(crate) fn row_group_key(&self, section: &SstSection, first: usize, column: Option<usize>) -> crate::cache::CacheKey {
-        (self.id, section.index.blocks[first].part.offset | (column.map_or(1, |column| column as u64 + 2) << 48))
+    pub(crate) fn row_group_key(
+        &self,
+        section: &SstSection,
+        first: usize,
+        column: Option<usize>,
+    ) -> crate::cache::CacheKey {
+        (
+            self.id,
+            section.index.blocks[first].part.offset
+                | (column.map_or(1, |column| column as u64 + 2) << 48),
+        )
     }
 
     pub(crate) fn is_temporary(&self) -> bool {
@@ -413,24 +529,54 @@ impl SstFile {
     }
 
     /// Reads columns of adjacent blocks, bypassing the block cache.
-    pub(crate) async fn blocks(&self, section: &SstSection, numbers: Range<usize>, columns: Option<&[usize]>) -> Result<Vec<SortedBlock>> {
-        let encoded = self.fetch(section, &Vec::from_iter(numbers.clone()), section.has_wide(columns)).await?;
-        numbers.zip(encoded).map(|(number, block)| self.decode(section, number, columns, &block)).collect()
+    pub(crate) async fn blocks(
+        &self,
+        section: &SstSection,
+        numbers: Range<usize>,
+        columns: Option<&[usize]>,
+    ) -> Result<Vec<SortedBlock>> {
+        let encoded = self
+            .fetch(section, &Vec::from_iter(numbers.clone()), section.has_wide(columns))
+            .await?;
+        numbers
+            .zip(encoded)
+            .map(|(number, block)| self.decode(section, number, columns, &block))
+            .collect()
     }
 
     /// Reads blocks by ascending number, in one round of requests.
-    pub(crate) async fn fetch(&self, section: &SstSection, numbers: &[usize], with_wide: bool) -> Result<Vec<EncodedBlock>> {
-        let wide = numbers.iter().filter(|_| with_wide).filter_map(|number| section.index.wide_parts.get(*number).copied());
-        let parts: Vec<SstExtent> = numbers.iter().map(|number| section.index.blocks[*number].part).chain(wide).collect();
-        let mut read = self.parts(&parts, |at| format!("block {} of table {}", numbers[at % numbers.len()], section.table)).await?;
+    pub(crate) async fn fetch(
+        &self,
+        section: &SstSection,
+        numbers: &[usize],
+        with_wide: bool,
+    ) -> Result<Vec<EncodedBlock>> {
+        let wide = numbers
+            .iter()
+            .filter(|_| with_wide)
+            .filter_map(|number| section.index.wide_parts.get(*number).copied());
+        let parts: Vec<SstExtent> =
+            numbers.iter().map(|number| section.index.blocks[*number].part).chain(wide).collect();
+        let mut read = self
+            .parts(&parts, |at| {
+                format!("block {} of table {}", numbers[at % numbers.len()], section.table)
+            })
+            .await?;
         let mut wide = read.split_off(numbers.len()).into_iter();
         Ok(read.into_iter().map(|bytes| EncodedBlock { bytes, wide: wide.next() }).collect())
     }
 
     /// Decodes a whole block and puts it into the cache.
-    pub(crate) fn decode_and_cache(&self, section: &SstSection, number: usize, block: &EncodedBlock) -> Result<Arc<SortedBlock>> {
+    pub(crate) fn decode_and_cache(
+        &self,
+        section: &SstSection,
+        number: usize,
+        block: &EncodedBlock,
+    ) -> Result<Arc<SortedBlock>> {
         let block = Arc::new(self.decode(section, number, None, block)?);
-        self.context.cache.insert_block((self.id, section.index.blocks[number].part.offset), &block);
+        self.context
+            .cache
+            .insert_block((self.id, section.index.blocks[number].part.offset), &block);
         Ok(block)
     }
 
@@ -441,7 +587,8 @@ impl SstFile {
         columns: Option<&[usize]>,
         block: &EncodedBlock,
     ) -> Result<SortedBlock> {
-        decode(&section.index, number, &section.schema, columns, block)
-            .map_err(|e| self.corrupt(format!("block {number} of table {} cannot be read: {e}", section.table)))
+        decode(&section.index, number, &section.schema, columns, block).map_err(|e| {
+            self.corrupt(format!("block {number} of table {} cannot be read: {e}", section.table))
+        })
     }
 }

@@ -23,21 +23,35 @@ pub(super) struct WideColumnWriter {
 impl WideColumnWriter {
     /// Chooses the wide columns from the first block. There are none unless they make up half of it.
     pub(super) fn choose(&mut self, entry: &BlockEntry, columns: &[Range<usize>]) {
-        self.columns = (0..columns.len()).filter(|column| columns[*column].len() > WIDE_VALUE_BYTES * entry.rows as usize).collect();
-        if self.columns.iter().map(|column| columns[*column].len()).sum::<usize>() * 2 < entry.part.len as usize {
+        self.columns = (0..columns.len())
+            .filter(|column| columns[*column].len() > WIDE_VALUE_BYTES * entry.rows as usize)
+            .collect();
+        if self.columns.iter().map(|column| columns[*column].len()).sum::<usize>() * 2
+            < entry.part.len as usize
+        {
             self.columns.clear();
         }
     }
 
     /// Takes the wide columns out of the block at the end of `out`.
-    pub(super) fn split(&mut self, entry: &mut BlockEntry, columns: &[Range<usize>], out: &mut Vec<u8>) {
+    pub(super) fn split(
+        &mut self,
+        entry: &mut BlockEntry,
+        columns: &[Range<usize>],
+        out: &mut Vec<u8>,
+    ) {
         if self.columns.is_empty() {
             return;
         }
-        let extent =
-            |all: &[u8], start: usize| SstExtent { offset: start as u64, len: (all.len() - start) as u32, crc: crc(&all[start..]) };
+        let extent = |all: &[u8], start: usize| SstExtent {
+            offset: start as u64,
+            len: (all.len() - start) as u32,
+            crc: crc(&all[start..]),
+        };
         let start = self.stripe.len();
-        self.columns.iter().for_each(|column| self.stripe.extend_from_slice(&out[columns[*column].clone()]));
+        self.columns
+            .iter()
+            .for_each(|column| self.stripe.extend_from_slice(&out[columns[*column].clone()]));
         self.columns.iter().rev().for_each(|column| drop(out.drain(columns[*column].clone())));
         self.parts.push(extent(&self.stripe, start));
         entry.part = extent(out, entry.part.offset as usize);
@@ -51,7 +65,9 @@ impl WideColumnWriter {
     }
 
     pub(super) fn flush(&mut self, out: &mut Vec<u8>) {
-        self.parts[self.first_buffered..].iter_mut().for_each(|part| part.offset += out.len() as u64);
+        self.parts[self.first_buffered..]
+            .iter_mut()
+            .for_each(|part| part.offset += out.len() as u64);
         self.first_buffered = self.parts.len();
         out.append(&mut self.stripe);
     }

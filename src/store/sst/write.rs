@@ -1,7 +1,9 @@
 //! Building a file: sections in table order, rows in key order, cut into blocks.
 
 use super::encode::{BlockEncoder, check_schema, encode_schema};
-use super::format::{FULL_KEY, IS_PACKED, SectionEntry, SectionIndex, SstExtent, crc, encode_footer};
+use super::format::{
+    FULL_KEY, IS_PACKED, SectionEntry, SectionIndex, SstExtent, crc, encode_footer,
+};
 use super::wide::WideColumnWriter;
 use super::zone_map::ZoneMapWriter;
 use crate::block::{BlockEpochs, SortedBlock};
@@ -68,7 +70,12 @@ impl SstBuilder {
     }
 
     /// Starts a table's section; tables come in ascending order. `prefix` adds a filter over key prefixes of that length.
-    pub(crate) fn start_table(&mut self, table: TableId, schema: &SchemaRef, prefix: Option<usize>) -> Result<()> {
+    pub(crate) fn start_table(
+        &mut self,
+        table: TableId,
+        schema: &SchemaRef,
+        prefix: Option<usize>,
+    ) -> Result<()> {
         check_schema(schema)?;
         self.finish_table()?;
         if self.sections.last().is_some_and(|s| s.table >= table) {
@@ -80,7 +87,11 @@ impl SstBuilder {
             hashes: vec![],
             start: SectionSize { bytes: self.out.len() as u64, tombstones: self.tombstones },
             wide: WideColumnWriter::default(),
-            zone_maps: if self.sizes.format >= 4 { ZoneMapWriter::new(schema) } else { ZoneMapWriter::default() },
+            zone_maps: if self.sizes.format >= 4 {
+                ZoneMapWriter::new(schema)
+            } else {
+                ZoneMapWriter::default()
+            },
             prefix: prefix.map(|bytes| (bytes, vec![])),
             rows: 0,
             pending: vec![],
@@ -126,7 +137,10 @@ impl SstBuilder {
             let last = section.pending[many - 1].clone();
             let extra = rows.saturating_sub(section.block_rows);
             if extra > section.block_rows && matches!(last.epochs, BlockEpochs::Same(_)) {
-                drop(section.pending.splice(many - 1..many, [last.slice(0, last.len() - extra), last.slice(last.len() - extra, extra)]));
+                drop(section.pending.splice(
+                    many - 1..many,
+                    [last.slice(0, last.len() - extra), last.slice(last.len() - extra, extra)],
+                ));
             }
             let joined = join(&section.pending[..many])?;
             drop(section.pending.splice(..many, [joined]));
@@ -137,7 +151,10 @@ impl SstBuilder {
         if section.pending.len() == 1 && front.len() - rows < section.block_rows / 4 {
             rows = front.len();
         }
-        while rows < front.len() && matches!(front.epochs, BlockEpochs::Each(_)) && front.key(rows) == front.key(rows - 1) {
+        while rows < front.len()
+            && matches!(front.epochs, BlockEpochs::Each(_))
+            && front.key(rows) == front.key(rows - 1)
+        {
             rows += 1;
         }
         let block = front.slice(0, rows);
@@ -154,10 +171,17 @@ impl SstBuilder {
         let section = self.current.as_mut().expect("a table was started");
         let last = block.len() - 1;
         if section.index.last_keys.last().is_some_and(|k| **k >= *block.key(0)) {
-            return Err(Error::internal(format!("keys of table {} are not ascending in a new file", section.table)));
+            return Err(Error::internal(format!(
+                "keys of table {} are not ascending in a new file",
+                section.table
+            )));
         }
         let mut entry = self.encoder.encode(block, &mut self.out)?;
-        if self.sizes.format >= 3 && entry.flags & IS_PACKED != 0 && section.index.blocks.is_empty() && block.len() >= section.block_rows {
+        if self.sizes.format >= 3
+            && entry.flags & IS_PACKED != 0
+            && section.index.blocks.is_empty()
+            && block.len() >= section.block_rows
+        {
             section.wide.choose(&entry, self.encoder.packed_columns());
         }
         section.wide.split(&mut entry, self.encoder.packed_columns(), &mut self.out);
@@ -187,23 +211,43 @@ impl SstBuilder {
         let Some(mut section) = self.current.take() else { return Ok(()) };
         section.wide.flush(&mut self.out);
         section.index.zone_maps = section.zone_maps.finish();
-        (section.index.wide_columns, section.index.wide_parts) = (section.wide.columns, section.wide.parts);
-        let (Some(first), Some(last)) = (section.index.first_keys.first(), section.index.last_keys.last()) else { return Ok(()) };
-        let mut filters = vec![(FULL_KEY, self.append(&BloomFilter::build(&section.hashes).to_bytes()))];
+        (section.index.wide_columns, section.index.wide_parts) =
+            (section.wide.columns, section.wide.parts);
+        let (Some(first), Some(last)) =
+            (section.index.first_keys.first(), section.index.last_keys.last())
+        else {
+            return Ok(());
+        };
+        let mut filters =
+            vec![(FULL_KEY, self.append(&BloomFilter::build(&section.hashes).to_bytes()))];
         if let Some((bytes, hashes)) = &section.prefix {
             filters.push((*bytes as u32, self.append(&BloomFilter::build(hashes).to_bytes())));
         }
         let index = self.append(&section.index.encode());
-        let size =
-            SectionSize { bytes: self.out.len() as u64 - section.start.bytes, tombstones: self.tombstones - section.start.tombstones };
+        let size = SectionSize {
+            bytes: self.out.len() as u64 - section.start.bytes,
+            tombstones: self.tombstones - section.start.tombstones,
+        };
         let size = (self.sizes.format >= 3).then_some(size);
-        self.tables.push(SstTable { table: section.table, first_key: first.to_vec(), last_key: last.to_vec(), rows: section.rows, size });
-        self.sections.push(SectionEntry { table: section.table, rows: section.rows, index, filters });
+        self.tables.push(SstTable {
+            table: section.table,
+            first_key: first.to_vec(),
+            last_key: last.to_vec(),
+            rows: section.rows,
+            size,
+        });
+        self.sections.push(SectionEntry {
+            table: section.table,
+            rows: section.rows,
+            index,
+            filters,
+        });
         Ok(())
     }
 
     fn append(&mut self, bytes: &[u8]) -> SstExtent {
-        let part = SstExtent { offset: self.out.len() as u64, len: bytes.len() as u32, crc: crc(bytes) };
+        let part =
+            SstExtent { offset: self.out.len() as u64, len: bytes.len() as u32, crc: crc(bytes) };
         self.out.extend_from_slice(bytes);
         part
     }
@@ -227,15 +271,27 @@ impl SstBuilder {
 
 /// Concatenates adjacent blocks.
 pub(crate) fn join(blocks: &[SortedBlock]) -> Result<SortedBlock> {
-    let keys: Vec<&dyn arrow::array::Array> = blocks.iter().map(|b| &b.keys as &dyn arrow::array::Array).collect();
+    let keys: Vec<&dyn arrow::array::Array> =
+        blocks.iter().map(|b| &b.keys as &dyn arrow::array::Array).collect();
     let keys = arrow::array::AsArray::as_binary::<i32>(concat(&keys)?.as_ref()).clone();
     let rows = concat_batches(&blocks[0].rows.schema(), blocks.iter().map(|b| &b.rows))?;
     let same = match blocks[0].epochs {
-        BlockEpochs::Same(first) => blocks.iter().all(|b| matches!(b.epochs, BlockEpochs::Same(e) if e == first)).then_some(first),
+        BlockEpochs::Same(first) => blocks
+            .iter()
+            .all(|b| matches!(b.epochs, BlockEpochs::Same(e) if e == first))
+            .then_some(first),
         BlockEpochs::Each(_) => None,
     };
     let epochs = same.map_or_else(
-        || BlockEpochs::Each(blocks.iter().flat_map(|b| (0..b.len()).map(|row| b.epoch(row).0)).collect::<Vec<_>>().into()),
+        || {
+            BlockEpochs::Each(
+                blocks
+                    .iter()
+                    .flat_map(|b| (0..b.len()).map(|row| b.epoch(row).0))
+                    .collect::<Vec<_>>()
+                    .into(),
+            )
+        },
         BlockEpochs::Same,
     );
     let tombstones = blocks

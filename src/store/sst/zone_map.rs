@@ -33,11 +33,18 @@ pub(crate) fn bounds(values: &dyn Array) -> Option<[i64; 2]> {
         let numbers = &data.buffer::<T>(0)[..data.len()];
         match values.nulls() {
             None => numbers.iter().map(|number| [(*number).into(); 2]).fold(EMPTY, widened),
-            Some(nulls) => nulls.valid_indices().map(|row| [numbers[row].into(); 2]).fold(EMPTY, widened),
+            Some(nulls) => {
+                nulls.valid_indices().map(|row| [numbers[row].into(); 2]).fold(EMPTY, widened)
+            }
         }
     }
-    is_mapped(values.data_type())
-        .then(|| if values.data_type().primitive_width() == Some(4) { of::<i32>(values) } else { of::<i64>(values) })
+    is_mapped(values.data_type()).then(|| {
+        if values.data_type().primitive_width() == Some(4) {
+            of::<i32>(values)
+        } else {
+            of::<i64>(values)
+        }
+    })
 }
 
 impl ZoneMap {
@@ -55,19 +62,27 @@ pub(super) struct ZoneMapWriter(Vec<ZoneMap>);
 
 impl ZoneMapWriter {
     pub(super) fn new(schema: &Schema) -> Self {
-        let columns = (0..schema.fields().len()).filter(|column| is_mapped(schema.field(*column).data_type()));
+        let columns = (0..schema.fields().len())
+            .filter(|column| is_mapped(schema.field(*column).data_type()));
         ZoneMapWriter(columns.map(|column| ZoneMap { column, bounds: Vec::new() }).collect())
     }
 
     pub(super) fn add(&mut self, block: &RecordBatch) {
         self.0.retain_mut(|map| {
-            let Some(bounds) = block.columns().get(map.column).and_then(|values| bounds(values)) else { return false };
+            let Some(bounds) = block.columns().get(map.column).and_then(|values| bounds(values))
+            else {
+                return false;
+            };
             map.bounds.push(bounds);
             !map.bounds.len().is_multiple_of(TRIAL_BLOCKS) || map.is_selective()
         });
     }
 
     pub(super) fn finish(self) -> Vec<ZoneMap> {
-        self.0.into_iter().filter(|map| map.bounds.len() >= MIN_BLOCKS && map.is_selective()).take(MAX_MAPS).collect()
+        self.0
+            .into_iter()
+            .filter(|map| map.bounds.len() >= MIN_BLOCKS && map.is_selective())
+            .take(MAX_MAPS)
+            .collect()
     }
 }

@@ -69,7 +69,9 @@ fn scalar(scanner: &mut JsonScanner<'_>, out: &mut Vec<u8>) -> Result<()> {
         RawJson::Boolean(value) => boolean(value, out),
         RawJson::Number(raw) => number(raw, out)?,
         RawJson::Text(raw, false) => string(raw, out),
-        RawJson::Text(raw, true) => string(&unescape(raw).ok_or_else(|| syntax("invalid escape in a string"))?, out),
+        RawJson::Text(raw, true) => {
+            string(&unescape(raw).ok_or_else(|| syntax("invalid escape in a string"))?, out)
+        }
         // The caller handles arrays and objects.
         RawJson::Array(_) | RawJson::Object(_) => return Err(scanner.unexpected("a value")),
     }
@@ -94,7 +96,8 @@ pub fn number(raw: &str, out: &mut Vec<u8>) -> Result<()> {
         out.extend_from_slice(raw.as_bytes());
         return Ok(());
     }
-    let out_of_range = || Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value overflows numeric format");
+    let out_of_range =
+        || Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value overflows numeric format");
     let (negative, unsigned) = raw.strip_prefix('-').map_or((false, raw), |rest| (true, rest));
     let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
     let exponent: i64 = exponent.parse().map_err(|_| out_of_range())?;
@@ -112,7 +115,9 @@ pub fn number(raw: &str, out: &mut Vec<u8>) -> Result<()> {
     }
     let point = if is_zero { 1 } else { point };
     let start = out.len();
-    let digit = |at: i64| usize::try_from(at).ok().and_then(|at| digits.as_bytes().get(at)).copied().unwrap_or(b'0');
+    let digit = |at: i64| {
+        usize::try_from(at).ok().and_then(|at| digits.as_bytes().get(at)).copied().unwrap_or(b'0')
+    };
     out.extend((0..point).map(digit).skip_while(|d| *d == b'0'));
     if out.len() == start {
         out.push(b'0');
@@ -124,9 +129,17 @@ pub fn number(raw: &str, out: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-fn ends(count: usize, lengths: impl Iterator<Item = usize>, kind: JsonKind, out: &mut Vec<u8>) -> Result<()> {
-    let word =
-        |n: usize| u32::try_from(n).map(u32::to_le_bytes).map_err(|_| Error::user(SqlState::LIMIT_EXCEEDED, "a JSON value exceeds 4 GiB"));
+fn ends(
+    count: usize,
+    lengths: impl Iterator<Item = usize>,
+    kind: JsonKind,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    let word = |n: usize| {
+        u32::try_from(n)
+            .map(u32::to_le_bytes)
+            .map_err(|_| Error::user(SqlState::LIMIT_EXCEEDED, "a JSON value exceeds 4 GiB"))
+    };
     out.push(kind as u8);
     out.extend_from_slice(&word(count)?);
     let mut end = 0;
@@ -164,7 +177,12 @@ impl ArrayBuilder {
     /// Appends the array.
     pub fn write(self, out: &mut Vec<u8>) -> Result<()> {
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
-        ends(self.ends.len(), self.ends.iter().zip(starts).map(|(end, start)| end - start), JsonKind::Array, out)?;
+        ends(
+            self.ends.len(),
+            self.ends.iter().zip(starts).map(|(end, start)| end - start),
+            JsonKind::Array,
+            out,
+        )?;
         out.extend_from_slice(&self.bytes);
         Ok(())
     }

@@ -64,7 +64,9 @@ impl<'a> Json<'a> {
     /// The characters of a string, the digits of a number; empty for all else.
     pub fn text(self) -> &'a str {
         match self.kind() {
-            JsonKind::String | JsonKind::Number => std::str::from_utf8(&self.0[1..]).unwrap_or_default(),
+            JsonKind::String | JsonKind::Number => {
+                std::str::from_utf8(&self.0[1..]).unwrap_or_default()
+            }
             _ => "",
         }
     }
@@ -83,7 +85,10 @@ impl<'a> Json<'a> {
 
     fn word(self, index: usize) -> usize {
         let at = 1 + index * 4;
-        self.0.get(at..at + 4).and_then(|b| b.try_into().ok()).map_or(0, |b| u32::from_le_bytes(b) as usize)
+        self.0
+            .get(at..at + 4)
+            .and_then(|b| b.try_into().ok())
+            .map_or(0, |b| u32::from_le_bytes(b) as usize)
     }
 
     /// The bytes of entry `index` of `entries`: keys and values of an object are entries of their own.
@@ -162,9 +167,15 @@ impl<'a> Json<'a> {
 
     fn holds(self, other: Json<'_>) -> bool {
         match (self.kind(), other.kind()) {
-            (JsonKind::Object, JsonKind::Object) => other.fields().all(|(key, value)| self.get(key).is_some_and(|own| own.holds(value))),
-            (JsonKind::Array, JsonKind::Array) => other.elements().all(|wanted| self.elements().any(|own| own.holds(wanted))),
-            (JsonKind::Number, JsonKind::Number) => order::numbers(self.text(), other.text()).is_eq(),
+            (JsonKind::Object, JsonKind::Object) => {
+                other.fields().all(|(key, value)| self.get(key).is_some_and(|own| own.holds(value)))
+            }
+            (JsonKind::Array, JsonKind::Array) => {
+                other.elements().all(|wanted| self.elements().any(|own| own.holds(wanted)))
+            }
+            (JsonKind::Number, JsonKind::Number) => {
+                order::numbers(self.text(), other.text()).is_eq()
+            }
             _ => self == other,
         }
     }
@@ -199,7 +210,20 @@ mod tests {
             assert_eq!(bytes(expected), json, "{text}");
         }
         assert_eq!(print::text(Json(&bytes("1e100"))).len(), 101);
-        for wrong in ["", "{", "[1,]", "nan", "01", "+1", "{\"a\"}", "'a'", "1 2", "\"\\ud83d\"", "1e200000", "\"\\u0000\""] {
+        for wrong in [
+            "",
+            "{",
+            "[1,]",
+            "nan",
+            "01",
+            "+1",
+            "{\"a\"}",
+            "'a'",
+            "1 2",
+            "\"\\ud83d\"",
+            "1e200000",
+            "\"\\u0000\"",
+        ] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
     }
@@ -231,7 +255,11 @@ mod tests {
             ("[{\"a\": 1}]", "{\"a\": 1}", false),
             ("null", "null", true),
         ] {
-            assert_eq!(Json(&bytes(outer)).contains(Json(&bytes(inner))), expected, "{outer} @> {inner}");
+            assert_eq!(
+                Json(&bytes(outer)).contains(Json(&bytes(inner))),
+                expected,
+                "{outer} @> {inner}"
+            );
         }
     }
 
@@ -269,7 +297,10 @@ mod tests {
         for i in 1..keys.len() {
             assert!(keys[i - 1] < keys[i], "{} < {}", sorted[i - 1], sorted[i]);
         }
-        assert_eq!(order::sort_key(Json(&bytes("[1.0, 20]"))), order::sort_key(Json(&bytes("[1, 2e1]"))));
+        assert_eq!(
+            order::sort_key(Json(&bytes("[1.0, 20]"))),
+            order::sort_key(Json(&bytes("[1, 2e1]")))
+        );
     }
 
     #[test]

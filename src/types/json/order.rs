@@ -10,10 +10,12 @@ pub fn keys(a: &str, b: &str) -> Ordering {
 
 /// Sign, digits before the first one that counts, and the digits without zeros at either end.
 fn parts(number: &str) -> (bool, i32, impl Iterator<Item = u8> + Clone + '_) {
-    let (negative, unsigned) = number.strip_prefix('-').map_or((false, number), |rest| (true, rest));
+    let (negative, unsigned) =
+        number.strip_prefix('-').map_or((false, number), |rest| (true, rest));
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
     let zeros = whole.bytes().chain(fraction.bytes()).take_while(|d| *d == b'0').count();
-    let end = whole.len() + fraction.len() - whole.bytes().chain(fraction.bytes()).rev().take_while(|d| *d == b'0').count();
+    let end = whole.len() + fraction.len()
+        - whole.bytes().chain(fraction.bytes()).rev().take_while(|d| *d == b'0').count();
     let digits = whole.bytes().chain(fraction.bytes()).take(end.max(zeros)).skip(zeros);
     (negative, whole.len() as i32 - zeros as i32, digits)
 }

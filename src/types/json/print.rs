@@ -94,7 +94,12 @@ pub fn write_string(text: &str, out: &mut Vec<u8>) {
         out.extend_from_slice(&text.as_bytes()[start..at]);
         out.extend_from_slice(&[b'\\', escaped]);
         if escaped == b'u' {
-            out.extend_from_slice(&[b'0', b'0', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
+            out.extend_from_slice(&[
+                b'0',
+                b'0',
+                HEX[usize::from(byte >> 4)],
+                HEX[usize::from(byte & 15)],
+            ]);
         }
         start = at + 1;
     }

@@ -111,7 +111,11 @@ impl<'a> JsonScanner<'a> {
             return Err(self.unexpected("a key in quotes"));
         }
         let (raw, escaped) = self.string()?;
-        let key = if escaped { Cow::Owned(unescape(raw).ok_or_else(|| syntax("invalid escape in a key"))?) } else { Cow::Borrowed(raw) };
+        let key = if escaped {
+            Cow::Owned(unescape(raw).ok_or_else(|| syntax("invalid escape in a key"))?)
+        } else {
+            Cow::Borrowed(raw)
+        };
         if self.peek() != Some(b':') {
             return Err(self.unexpected("\":\""));
         }
@@ -195,7 +199,13 @@ impl<'a> JsonScanner<'a> {
                     self.at += 1;
                     return Ok(());
                 }
-                _ => return Err(self.unexpected(if keyed { "\",\" or \"}\"" } else { "\",\" or \"]\"" })),
+                _ => {
+                    return Err(self.unexpected(if keyed {
+                        "\",\" or \"}\""
+                    } else {
+                        "\",\" or \"]\""
+                    }));
+                }
             }
         }
     }
@@ -248,7 +258,8 @@ fn plain_run(bytes: &[u8], mut at: usize) -> usize {
         let eight = u64::from_le_bytes(*eight);
         // A byte below n borrows into its highest bit; what comes after the first such byte may be wrong, and is not asked for.
         let below = |word: u64, n: u64| word.wrapping_sub(ONES * n) & !word & HIGH;
-        let found = below(eight ^ (ONES * 0x22), 1) | below(eight ^ (ONES * 0x5c), 1) | below(eight, 0x20);
+        let found =
+            below(eight ^ (ONES * 0x22), 1) | below(eight ^ (ONES * 0x5c), 1) | below(eight, 0x20);
         if found != 0 {
             return at + (found.trailing_zeros() / 8) as usize;
         }
@@ -262,7 +273,11 @@ fn are_escapes_well_formed(mut rest: &[u8]) -> bool {
     while let Some(at) = rest.iter().position(|byte| *byte == b'\\') {
         rest = match &rest[at + 1..] {
             [b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', rest @ ..] => rest,
-            [b'u', a, b, c, d, rest @ ..] if [a, b, c, d].iter().all(|digit| digit.is_ascii_hexdigit()) => rest,
+            [b'u', a, b, c, d, rest @ ..]
+                if [a, b, c, d].iter().all(|digit| digit.is_ascii_hexdigit()) =>
+            {
+                rest
+            }
             _ => return false,
         };
     }
@@ -285,13 +300,19 @@ pub fn unescape(raw: &str) -> Option<String> {
             't' => out.push('\t'),
             'u' => {
                 let hex = |s: &str| {
-                    s.get(1..5).filter(|h| h.bytes().all(|b| b.is_ascii_hexdigit())).and_then(|h| u32::from_str_radix(h, 16).ok())
+                    s.get(1..5)
+                        .filter(|h| h.bytes().all(|b| b.is_ascii_hexdigit()))
+                        .and_then(|h| u32::from_str_radix(h, 16).ok())
                 };
                 let first = hex(&rest[at + 1..])?;
                 chars = rest[at + 6..].chars();
                 let code = match first {
                     0xd800..=0xdbff => {
-                        let second = chars.as_str().strip_prefix('\\').filter(|s| s.starts_with('u')).and_then(hex)?;
+                        let second = chars
+                            .as_str()
+                            .strip_prefix('\\')
+                            .filter(|s| s.starts_with('u'))
+                            .and_then(hex)?;
                         if !(0xdc00..=0xdfff).contains(&second) {
                             return None;
                         }

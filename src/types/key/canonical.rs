@@ -29,19 +29,31 @@ pub fn canonical(values: &ArrayRef) -> Result<ArrayRef> {
     map_leaves(values, &|leaf| {
         Ok(match *leaf.data_type() {
             NUMERIC => numeric::canonical(leaf.as_binary_view())?,
-            DataType::Interval(IntervalUnit::MonthDayNano) => {
-                Arc::new(leaf.as_primitive::<IntervalMonthDayNanoType>().unary::<_, IntervalMonthDayNanoType>(interval))
-            }
+            DataType::Interval(IntervalUnit::MonthDayNano) => Arc::new(
+                leaf.as_primitive::<IntervalMonthDayNanoType>()
+                    .unary::<_, IntervalMonthDayNanoType>(interval),
+            ),
             JSONB => {
-                let documents = leaf.as_binary::<i64>().iter().map(|value| value.map(|bytes| document(Json(bytes))).transpose());
+                let documents = leaf
+                    .as_binary::<i64>()
+                    .iter()
+                    .map(|value| value.map(|bytes| document(Json(bytes))).transpose());
                 Arc::new(documents.collect::<Result<LargeBinaryArray>>()?)
             }
             JSON => {
                 // What `jsonb` cannot hold equals only itself.
                 let printed = |text: &str| {
-                    json::parse(text).map_or_else(|_| Ok(text.to_owned()), |parsed| Ok(json::print::text(Json(&document(Json(&parsed))?))))
+                    json::parse(text).map_or_else(
+                        |_| Ok(text.to_owned()),
+                        |parsed| Ok(json::print::text(Json(&document(Json(&parsed))?))),
+                    )
                 };
-                Arc::new(leaf.as_string_view().iter().map(|text| text.map(printed).transpose()).collect::<Result<StringViewArray>>()?)
+                Arc::new(
+                    leaf.as_string_view()
+                        .iter()
+                        .map(|text| text.map(printed).transpose())
+                        .collect::<Result<StringViewArray>>()?,
+                )
             }
             _ => leaf.clone(),
         })
@@ -67,12 +79,15 @@ fn document(json: Json<'_>) -> Result<Vec<u8>> {
         }
         JsonKind::Array if json.0.contains(&b'.') => {
             let mut array = ArrayBuilder::default();
-            json.elements().try_for_each(|element| document(element).map(|bytes| array.push(Json(&bytes))))?;
+            json.elements()
+                .try_for_each(|element| document(element).map(|bytes| array.push(Json(&bytes))))?;
             array.finish()
         }
         JsonKind::Object if json.0.contains(&b'.') => {
             let mut object = ObjectBuilder::default();
-            json.fields().try_for_each(|(key, value)| document(value).map(|bytes| *object.value(key) = bytes))?;
+            json.fields().try_for_each(|(key, value)| {
+                document(value).map(|bytes| *object.value(key) = bytes)
+            })?;
             object.finish()
         }
         _ => Ok(json.0.to_vec()),

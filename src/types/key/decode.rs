@@ -2,7 +2,10 @@
 //! memory stays proportional to the bytes given.
 
 use super::KeyField;
-use super::encode::{BYTES_END, DAY_NANOS, ESCAPE, KeyColumnOrder, KeyPurpose, LIST_END, NULL_FIRST, NULL_LAST, VALUE, fixed_width};
+use super::encode::{
+    BYTES_END, DAY_NANOS, ESCAPE, KeyColumnOrder, KeyPurpose, LIST_END, NULL_FIRST, NULL_LAST,
+    VALUE, fixed_width,
+};
 use crate::{Error, Result};
 use arrow::array::*;
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
@@ -11,7 +14,11 @@ use arrow::datatypes::*;
 use std::sync::Arc;
 
 /// Decodes all fields of all keys, skipping `reserved` bytes at the start of each.
-pub(crate) fn decode(fields: &[KeyField], keys: &BinaryArray, reserved: usize) -> Result<Vec<ArrayRef>> {
+pub(crate) fn decode(
+    fields: &[KeyField],
+    keys: &BinaryArray,
+    reserved: usize,
+) -> Result<Vec<ArrayRef>> {
     let offsets = keys.value_offsets();
     let ends: Vec<usize> = offsets[1..].iter().map(|o| *o as usize).collect();
     let mut positions = Vec::with_capacity(keys.len());
@@ -23,7 +30,8 @@ pub(crate) fn decode(fields: &[KeyField], keys: &BinaryArray, reserved: usize) -
         positions.push(at);
     }
     let mut rows = KeyReader { data: keys.value_data(), positions, ends };
-    let columns = fields.iter().map(|f| rows.column(&f.data_type, f.order())).collect::<Result<Vec<_>>>()?;
+    let columns =
+        fields.iter().map(|f| rows.column(&f.data_type, f.order())).collect::<Result<Vec<_>>>()?;
     if rows.positions != rows.ends {
         return Err(Error::corruption("a key has bytes after its last column"));
     }
@@ -48,7 +56,13 @@ fn tag(byte: u8, order: KeyColumnOrder) -> Result<bool> {
 }
 
 /// Length of the byte string at `at` and where the next column starts; checks escapes.
-fn scan_bytes(data: &[u8], at: usize, end: usize, mask: u8, mut piece: impl FnMut(&[u8])) -> Result<usize> {
+fn scan_bytes(
+    data: &[u8],
+    at: usize,
+    end: usize,
+    mask: u8,
+    mut piece: impl FnMut(&[u8]),
+) -> Result<usize> {
     let mut at = at;
     loop {
         let rest = data.get(at..end).ok_or_else(truncated)?;
@@ -87,7 +101,9 @@ fn skip(data_type: &DataType, data: &[u8], at: usize, end: usize) -> Result<usiz
             }
             Ok(at + 1)
         }
-        DataType::Struct(fields) => fields.iter().try_fold(at, |at, f| skip(f.data_type(), data, at, end)),
+        DataType::Struct(fields) => {
+            fields.iter().try_fold(at, |at, f| skip(f.data_type(), data, at, end))
+        }
         _ => scan_bytes(data, at, end, 0, |_| ()),
     }
 }
@@ -118,7 +134,9 @@ impl KeyReader<'_> {
         }
         Ok(match data_type {
             T::Null => {
-                self.fixed(order, |[]: [u8; 0]| -> Result<()> { Err(Error::corruption("a key has a value of a type without values")) })?;
+                self.fixed(order, |[]: [u8; 0]| -> Result<()> {
+                    Err(Error::corruption("a key has a value of a type without values"))
+                })?;
                 Arc::new(NullArray::new(self.positions.len()))
             }
             T::Boolean => {
@@ -145,10 +163,14 @@ impl KeyReader<'_> {
             T::Time32(_) => primitive!(Time32MillisecondType, i32_from),
             T::Time64(TimeUnit::Microsecond) => primitive!(Time64MicrosecondType, i64_from),
             T::Time64(_) => primitive!(Time64NanosecondType, i64_from),
-            T::Timestamp(unit, _) => by_unit!(unit, Second => TimestampSecondType, Millisecond => TimestampMillisecondType,
-                Microsecond => TimestampMicrosecondType, Nanosecond => TimestampNanosecondType),
-            T::Duration(unit) => by_unit!(unit, Second => DurationSecondType, Millisecond => DurationMillisecondType,
-                Microsecond => DurationMicrosecondType, Nanosecond => DurationNanosecondType),
+            T::Timestamp(unit, _) => {
+                by_unit!(unit, Second => TimestampSecondType, Millisecond => TimestampMillisecondType,
+                Microsecond => TimestampMicrosecondType, Nanosecond => TimestampNanosecondType)
+            }
+            T::Duration(unit) => {
+                by_unit!(unit, Second => DurationSecondType, Millisecond => DurationMillisecondType,
+                Microsecond => DurationMicrosecondType, Nanosecond => DurationNanosecondType)
+            }
             T::Decimal32(..) => primitive!(Decimal32Type, i32_from),
             T::Decimal64(..) => primitive!(Decimal64Type, i64_from),
             T::Decimal128(..) => primitive!(Decimal128Type, i128_from),
@@ -170,10 +192,16 @@ impl KeyReader<'_> {
             }
             T::Binary | T::LargeBinary | T::BinaryView => {
                 let (offsets, values, nulls) = self.bytes(order)?;
-                compute::cast(&BinaryArray::try_new(offsets, values, nulls).map_err(wrong_type)?, data_type)?
+                compute::cast(
+                    &BinaryArray::try_new(offsets, values, nulls).map_err(wrong_type)?,
+                    data_type,
+                )?
             }
             other => {
-                return Err(Error::unsupported(format!("a column of type {} cannot be part of a key", crate::sql_types::sql_name(other))));
+                return Err(Error::unsupported(format!(
+                    "a column of type {} cannot be part of a key",
+                    crate::sql_types::sql_name(other)
+                )));
             }
         })
     }
@@ -227,7 +255,10 @@ impl KeyReader<'_> {
         Ok(Arc::new(builder.finish()))
     }
 
-    fn bytes(&mut self, order: KeyColumnOrder) -> Result<(OffsetBuffer<i32>, Buffer, Option<NullBuffer>)> {
+    fn bytes(
+        &mut self,
+        order: KeyColumnOrder,
+    ) -> Result<(OffsetBuffer<i32>, Buffer, Option<NullBuffer>)> {
         let mut values: Vec<u8> = Vec::new();
         let mut offsets = Vec::with_capacity(self.positions.len() + 1);
         offsets.push(0i32);
@@ -243,13 +274,22 @@ impl KeyReader<'_> {
             } else {
                 nulls.append_null();
             }
-            offsets.push(i32::try_from(values.len()).map_err(|_| Error::corruption("keys exceed 2 GiB"))?);
+            offsets.push(
+                i32::try_from(values.len()).map_err(|_| Error::corruption("keys exceed 2 GiB"))?,
+            );
         }
-        Ok((OffsetBuffer::new(ScalarBuffer::from(offsets)), Buffer::from_vec(values), nulls.finish()))
+        Ok((
+            OffsetBuffer::new(ScalarBuffer::from(offsets)),
+            Buffer::from_vec(values),
+            nulls.finish(),
+        ))
     }
 
     /// Reads the tags of a nested column, and gives the bytes after them without the inversion of descending order.
-    fn nested_tags(&mut self, order: KeyColumnOrder) -> Result<(std::borrow::Cow<'_, [u8]>, NullBuffer)> {
+    fn nested_tags(
+        &mut self,
+        order: KeyColumnOrder,
+    ) -> Result<(std::borrow::Cow<'_, [u8]>, NullBuffer)> {
         let mut valid = Vec::with_capacity(self.positions.len());
         for (position, end) in self.positions.iter_mut().zip(&self.ends) {
             valid.push(tag(*self.data[..*end].get(*position).ok_or_else(truncated)?, order)?);
@@ -280,11 +320,15 @@ impl KeyReader<'_> {
                 }
                 *position += 1;
             }
-            offsets.push(i32::try_from(elements.positions.len()).map_err(|_| Error::corruption("too many elements in keys"))?);
+            offsets.push(
+                i32::try_from(elements.positions.len())
+                    .map_err(|_| Error::corruption("too many elements in keys"))?,
+            );
         }
         let values = elements.column(element.data_type(), KeyColumnOrder::ASCENDING)?;
         let offsets = OffsetBuffer::new(ScalarBuffer::from(offsets));
-        let list = ListArray::try_new(element.clone(), offsets, values, Some(nulls)).map_err(wrong_type)?;
+        let list = ListArray::try_new(element.clone(), offsets, values, Some(nulls))
+            .map_err(wrong_type)?;
         self.positions = positions;
         Ok(Arc::new(list))
     }
@@ -318,7 +362,8 @@ impl KeyReader<'_> {
         for (row, position) in present.iter().zip(&inner.positions) {
             positions[*row] = *position;
         }
-        let array = StructArray::try_new(fields.clone(), columns, Some(nulls)).map_err(wrong_type)?;
+        let array =
+            StructArray::try_new(fields.clone(), columns, Some(nulls)).map_err(wrong_type)?;
         self.positions = positions;
         Ok(Arc::new(array))
     }
@@ -326,7 +371,11 @@ impl KeyReader<'_> {
 
 /// NULLs of fixed width are followed by zeros, whatever the order.
 fn zeros(bytes: &[u8]) -> Result<()> {
-    if bytes.iter().all(|b| *b == 0) { Ok(()) } else { Err(Error::corruption("a key has a NULL with a value")) }
+    if bytes.iter().all(|b| *b == 0) {
+        Ok(())
+    } else {
+        Err(Error::corruption("a key has a NULL with a value"))
+    }
 }
 
 fn i32_from(bytes: [u8; 4]) -> i32 {
@@ -352,7 +401,8 @@ fn f32_from(bytes: [u8; 4]) -> f32 {
 }
 
 fn interval_from(bytes: [u8; 24]) -> Result<IntervalMonthDayNano> {
-    let part = |range: std::ops::Range<usize>| i32_from(bytes[range].try_into().expect("four bytes"));
+    let part =
+        |range: std::ops::Range<usize>| i32_from(bytes[range].try_into().expect("four bytes"));
     let span = i128_from(bytes[..16].try_into().expect("sixteen bytes"));
     let (months, days) = (part(16..20), part(20..24));
     let nanoseconds = span

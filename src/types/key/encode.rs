@@ -37,7 +37,10 @@ impl KeyColumnOrder {
     pub const ASCENDING: KeyColumnOrder = KeyColumnOrder { mask: 0, null: NULL_LAST };
 
     pub fn new(descending: bool, nulls_first: bool) -> Self {
-        KeyColumnOrder { mask: if descending { 0xFF } else { 0 }, null: if nulls_first { NULL_FIRST } else { NULL_LAST } }
+        KeyColumnOrder {
+            mask: if descending { 0xFF } else { 0 },
+            null: if nulls_first { NULL_FIRST } else { NULL_LAST },
+        }
     }
 }
 
@@ -55,9 +58,20 @@ pub(crate) fn fixed_width(data_type: &DataType, purpose: KeyPurpose) -> Option<u
         T::Null => 0,
         T::Boolean | T::Int8 | T::UInt8 => 1,
         T::Int16 | T::UInt16 => 2,
-        T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) if purpose == KeyPurpose::Hash => 33,
+        T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..)
+            if purpose == KeyPurpose::Hash =>
+        {
+            33
+        }
         T::Int32 | T::UInt32 | T::Float32 | T::Date32 | T::Time32(_) | T::Decimal32(..) => 4,
-        T::Int64 | T::UInt64 | T::Float64 | T::Date64 | T::Time64(_) | T::Timestamp(..) | T::Duration(_) | T::Decimal64(..) => 8,
+        T::Int64
+        | T::UInt64
+        | T::Float64
+        | T::Date64
+        | T::Time64(_)
+        | T::Timestamp(..)
+        | T::Duration(_)
+        | T::Decimal64(..) => 8,
         T::Decimal128(..) => 16,
         T::Decimal256(..) => 32,
         T::Interval(_) => match purpose {
@@ -73,7 +87,12 @@ pub(crate) fn fixed_width(data_type: &DataType, purpose: KeyPurpose) -> Option<u
 pub(crate) fn hashes_as_key(data_type: &DataType) -> bool {
     use DataType as T;
     match data_type {
-        T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) | T::Interval(_) | T::BinaryView => false,
+        T::Decimal32(..)
+        | T::Decimal64(..)
+        | T::Decimal128(..)
+        | T::Decimal256(..)
+        | T::Interval(_)
+        | T::BinaryView => false,
         T::List(element) => hashes_as_key(element.data_type()),
         T::Struct(fields) => fields.iter().all(|f| hashes_as_key(f.data_type())),
         _ => true,
@@ -81,21 +100,47 @@ pub(crate) fn hashes_as_key(data_type: &DataType) -> bool {
 }
 
 /// Key bytes of the columns.
-pub(crate) fn encode(columns: &[ArrayRef], orders: &[KeyColumnOrder], rows: usize) -> Result<BinaryArray> {
+pub(crate) fn encode(
+    columns: &[ArrayRef],
+    orders: &[KeyColumnOrder],
+    rows: usize,
+) -> Result<BinaryArray> {
     encode_after(columns, orders, rows, 0, KeyPurpose::Key)?.finish()
 }
 
 /// The canonical bytes that decide the vnode.
 pub(crate) fn hash_bytes(columns: &[ArrayRef], rows: usize) -> Result<BinaryArray> {
-    encode_after(columns, &vec![KeyColumnOrder::ASCENDING; columns.len()], rows, 0, KeyPurpose::Hash)?.finish()
+    encode_after(
+        columns,
+        &vec![KeyColumnOrder::ASCENDING; columns.len()],
+        rows,
+        0,
+        KeyPurpose::Hash,
+    )?
+    .finish()
 }
 
-fn encode_after(columns: &[ArrayRef], orders: &[KeyColumnOrder], rows: usize, reserved: usize, purpose: KeyPurpose) -> Result<KeyWriter> {
-    let is_scaled = |column: &ArrayRef| purpose == KeyPurpose::Hash && *column.data_type() == crate::numeric::NUMERIC;
-    let without_scale = |column: &ArrayRef| if is_scaled(column) { super::canonical(column) } else { Ok(column.clone()) };
-    let unscaled = columns.iter().any(is_scaled).then(|| columns.iter().map(without_scale).collect::<Result<Vec<_>>>()).transpose()?;
+fn encode_after(
+    columns: &[ArrayRef],
+    orders: &[KeyColumnOrder],
+    rows: usize,
+    reserved: usize,
+    purpose: KeyPurpose,
+) -> Result<KeyWriter> {
+    let is_scaled = |column: &ArrayRef| {
+        purpose == KeyPurpose::Hash && *column.data_type() == crate::numeric::NUMERIC
+    };
+    let without_scale = |column: &ArrayRef| {
+        if is_scaled(column) { super::canonical(column) } else { Ok(column.clone()) }
+    };
+    let unscaled = columns
+        .iter()
+        .any(is_scaled)
+        .then(|| columns.iter().map(without_scale).collect::<Result<Vec<_>>>())
+        .transpose()?;
     let columns = unscaled.as_deref().unwrap_or(columns);
-    let parts = columns.iter().map(|c| ColumnLayout::new(c, purpose)).collect::<Result<Vec<_>>>()?;
+    let parts =
+        columns.iter().map(|c| ColumnLayout::new(c, purpose)).collect::<Result<Vec<_>>>()?;
     let mut writer = KeyWriter::new(columns, &parts, rows, reserved)?;
     for ((column, part), order) in columns.iter().zip(&parts).zip(orders) {
         writer.column(column, part, *order, purpose)?;
@@ -105,8 +150,16 @@ fn encode_after(columns: &[ArrayRef], orders: &[KeyColumnOrder], rows: usize, re
 
 /// Key bytes with two bytes of vnode before each; the vnode is hashed from the bytes of the first `distribution` columns, which
 /// must hash as they are encoded.
-pub(crate) fn encode_hashed(columns: &[ArrayRef], orders: &[KeyColumnOrder], rows: usize, distribution: usize) -> Result<BinaryArray> {
-    let parts = columns.iter().map(|c| ColumnLayout::new(c, KeyPurpose::Key)).collect::<Result<Vec<_>>>()?;
+pub(crate) fn encode_hashed(
+    columns: &[ArrayRef],
+    orders: &[KeyColumnOrder],
+    rows: usize,
+    distribution: usize,
+) -> Result<BinaryArray> {
+    let parts = columns
+        .iter()
+        .map(|c| ColumnLayout::new(c, KeyPurpose::Key))
+        .collect::<Result<Vec<_>>>()?;
     let mut writer = KeyWriter::new(columns, &parts, rows, 2)?;
     for (i, ((column, part), order)) in columns.iter().zip(&parts).zip(orders).enumerate() {
         writer.column(column, part, *order, KeyPurpose::Key)?;
@@ -118,7 +171,11 @@ pub(crate) fn encode_hashed(columns: &[ArrayRef], orders: &[KeyColumnOrder], row
 }
 
 /// Key bytes with the given vnodes before them.
-pub(crate) fn encode_placed(columns: &[ArrayRef], orders: &[KeyColumnOrder], vnodes: &[u16]) -> Result<BinaryArray> {
+pub(crate) fn encode_placed(
+    columns: &[ArrayRef],
+    orders: &[KeyColumnOrder],
+    vnodes: &[u16],
+) -> Result<BinaryArray> {
     let mut writer = encode_after(columns, orders, vnodes.len(), 2, KeyPurpose::Key)?;
     writer.put_vnodes(vnodes);
     writer.finish()
@@ -149,11 +206,17 @@ impl ColumnLayout {
             T::List(_) => {
                 let values = column.as_list::<i32>().values();
                 let orders = [KeyColumnOrder::ASCENDING];
-                return Ok(ColumnLayout::Nested(encode_after(std::slice::from_ref(values), &orders, values.len(), 0, purpose)?.finish()?));
+                return Ok(ColumnLayout::Nested(
+                    encode_after(std::slice::from_ref(values), &orders, values.len(), 0, purpose)?
+                        .finish()?,
+                ));
             }
             T::Struct(fields) => {
                 let orders = vec![KeyColumnOrder::ASCENDING; fields.len()];
-                return Ok(ColumnLayout::Nested(encode_after(column.as_struct().columns(), &orders, column.len(), 0, purpose)?.finish()?));
+                return Ok(ColumnLayout::Nested(
+                    encode_after(column.as_struct().columns(), &orders, column.len(), 0, purpose)?
+                        .finish()?,
+                ));
             }
             other => return Err(super::unsupported(other)),
         };
@@ -206,7 +269,8 @@ fn add_sizes(column: &ArrayRef, part: &ColumnLayout, sizes: &mut [usize]) -> Res
                 *size += 1;
                 if is_valid(nulls, row) {
                     let value = get(row);
-                    let zeros = if *has_zeros { value.iter().filter(|b| **b == 0).count() } else { 0 };
+                    let zeros =
+                        if *has_zeros { value.iter().filter(|b| **b == 0).count() } else { 0 };
                     *size += value.len() + zeros + BYTES_END.len();
                 }
             }
@@ -215,7 +279,8 @@ fn add_sizes(column: &ArrayRef, part: &ColumnLayout, sizes: &mut [usize]) -> Res
             for (row, size) in sizes.iter_mut().enumerate() {
                 *size += 1;
                 if is_valid(nulls, row) {
-                    *size += nested_bytes(column, children, row).len() + usize::from(is_list(column));
+                    *size +=
+                        nested_bytes(column, children, row).len() + usize::from(is_list(column));
                 }
             }
         }
@@ -253,7 +318,12 @@ struct KeyWriter {
 }
 
 impl KeyWriter {
-    fn new(columns: &[ArrayRef], parts: &[ColumnLayout], rows: usize, reserved: usize) -> Result<Self> {
+    fn new(
+        columns: &[ArrayRef],
+        parts: &[ColumnLayout],
+        rows: usize,
+        reserved: usize,
+    ) -> Result<Self> {
         let stride = parts.iter().try_fold(reserved, |sum, part| match part {
             ColumnLayout::Fixed(width) => Some(sum + 1 + width),
             ColumnLayout::Bytes { .. } | ColumnLayout::Nested(_) => None,
@@ -274,11 +344,20 @@ impl KeyWriter {
                 *size = start + reserved;
                 offsets.push(i32::try_from(total).map_err(|_| too_large())?);
             }
-            return Ok(KeyWriter { buffer: vec![0; total], offsets, cursor: WriteCursor::Scattered(sizes) });
+            return Ok(KeyWriter {
+                buffer: vec![0; total],
+                offsets,
+                cursor: WriteCursor::Scattered(sizes),
+            });
         };
-        let total = rows.checked_mul(stride).and_then(|t| i32::try_from(t).ok()).ok_or_else(too_large)?;
+        let total =
+            rows.checked_mul(stride).and_then(|t| i32::try_from(t).ok()).ok_or_else(too_large)?;
         offsets.extend((1..=rows).map(|row| (row * stride) as i32));
-        Ok(KeyWriter { buffer: vec![0; total as usize], offsets, cursor: WriteCursor::Strided { stride, at: reserved } })
+        Ok(KeyWriter {
+            buffer: vec![0; total as usize],
+            offsets,
+            cursor: WriteCursor::Strided { stride, at: reserved },
+        })
     }
 
     fn finish(self) -> Result<BinaryArray> {
@@ -306,7 +385,13 @@ impl KeyWriter {
         }
     }
 
-    fn column(&mut self, column: &ArrayRef, part: &ColumnLayout, order: KeyColumnOrder, purpose: KeyPurpose) -> Result<()> {
+    fn column(
+        &mut self,
+        column: &ArrayRef,
+        part: &ColumnLayout,
+        order: KeyColumnOrder,
+        purpose: KeyPurpose,
+    ) -> Result<()> {
         match part {
             ColumnLayout::Fixed(_) => self.fixed_column(column, order, purpose),
             ColumnLayout::Bytes { has_zeros } => {
@@ -320,12 +405,22 @@ impl KeyWriter {
         }
     }
 
-    fn fixed_column(&mut self, column: &ArrayRef, order: KeyColumnOrder, purpose: KeyPurpose) -> Result<()> {
+    fn fixed_column(
+        &mut self,
+        column: &ArrayRef,
+        order: KeyColumnOrder,
+        purpose: KeyPurpose,
+    ) -> Result<()> {
         use DataType as T;
         let nulls = column.nulls();
         macro_rules! values {
             ($t:ty, $to_bytes:expr) => {
-                self.fixed(column.as_primitive::<$t>().values().iter().copied(), nulls, order, $to_bytes)
+                self.fixed(
+                    column.as_primitive::<$t>().values().iter().copied(),
+                    nulls,
+                    order,
+                    $to_bytes,
+                )
             };
         }
         macro_rules! by_unit {
@@ -336,8 +431,15 @@ impl KeyWriter {
             };
         }
         match column.data_type() {
-            T::Null => self.fixed(std::iter::repeat_n((), column.len()), Some(&NullBuffer::new_null(column.len())), order, |()| []),
-            T::Boolean => self.fixed(column.as_boolean().values().iter(), nulls, order, |v| [u8::from(v)]),
+            T::Null => self.fixed(
+                std::iter::repeat_n((), column.len()),
+                Some(&NullBuffer::new_null(column.len())),
+                order,
+                |()| [],
+            ),
+            T::Boolean => {
+                self.fixed(column.as_boolean().values().iter(), nulls, order, |v| [u8::from(v)])
+            }
             T::Int8 => values!(Int8Type, |v| ((v ^ i8::MIN) as u8).to_be_bytes()),
             T::Int16 => values!(Int16Type, |v| ((v ^ i16::MIN) as u16).to_be_bytes()),
             T::Int32 => values!(Int32Type, i32_bytes),
@@ -354,10 +456,14 @@ impl KeyWriter {
             T::Time32(_) => values!(Time32MillisecondType, i32_bytes),
             T::Time64(TimeUnit::Microsecond) => values!(Time64MicrosecondType, i64_bytes),
             T::Time64(_) => values!(Time64NanosecondType, i64_bytes),
-            T::Timestamp(unit, _) => by_unit!(unit, Second => TimestampSecondType, Millisecond => TimestampMillisecondType,
-                Microsecond => TimestampMicrosecondType, Nanosecond => TimestampNanosecondType),
-            T::Duration(unit) => by_unit!(unit, Second => DurationSecondType, Millisecond => DurationMillisecondType,
-                Microsecond => DurationMicrosecondType, Nanosecond => DurationNanosecondType),
+            T::Timestamp(unit, _) => {
+                by_unit!(unit, Second => TimestampSecondType, Millisecond => TimestampMillisecondType,
+                Microsecond => TimestampMicrosecondType, Nanosecond => TimestampNanosecondType)
+            }
+            T::Duration(unit) => {
+                by_unit!(unit, Second => DurationSecondType, Millisecond => DurationMillisecondType,
+                Microsecond => DurationMicrosecondType, Nanosecond => DurationNanosecondType)
+            }
             T::Decimal32(_, scale) if purpose == KeyPurpose::Hash => {
                 let scale = *scale;
                 values!(Decimal32Type, |v| canonical_decimal(i256::from_i128(v.into()), scale))
@@ -380,11 +486,19 @@ impl KeyWriter {
             T::Decimal256(..) => values!(Decimal256Type, i256_bytes),
             T::Interval(IntervalUnit::MonthDayNano) => match purpose {
                 KeyPurpose::Key => values!(IntervalMonthDayNanoType, interval_bytes),
-                KeyPurpose::Hash => values!(IntervalMonthDayNanoType, |v| i128_bytes(interval_span(v))),
+                KeyPurpose::Hash => {
+                    values!(IntervalMonthDayNanoType, |v| i128_bytes(interval_span(v)))
+                }
             },
             T::FixedSizeBinary(_) => {
                 let array = column.as_fixed_size_binary();
-                self.fixed_bytes(|row| array.value(row), array.value_length() as usize, column.len(), nulls, order);
+                self.fixed_bytes(
+                    |row| array.value(row),
+                    array.value_length() as usize,
+                    column.len(),
+                    nulls,
+                    order,
+                );
             }
             other => return Err(super::unsupported(other)),
         }
@@ -415,14 +529,20 @@ impl KeyWriter {
                 *at += 1 + N;
             }
             (WriteCursor::Strided { stride, at }, Some(nulls)) => {
-                for ((row, value), valid) in self.buffer.chunks_exact_mut(*stride).zip(values).zip(nulls.iter()) {
+                for ((row, value), valid) in
+                    self.buffer.chunks_exact_mut(*stride).zip(values).zip(nulls.iter())
+                {
                     write(&mut row[*at..*at + 1 + N], valid, value);
                 }
                 *at += 1 + N;
             }
             (WriteCursor::Scattered(positions), nulls) => {
                 for (row, (position, value)) in positions.iter_mut().zip(values).enumerate() {
-                    write(&mut self.buffer[*position..*position + 1 + N], is_valid(nulls, row), value);
+                    write(
+                        &mut self.buffer[*position..*position + 1 + N],
+                        is_valid(nulls, row),
+                        value,
+                    );
                     *position += 1 + N;
                 }
             }
@@ -459,8 +579,16 @@ impl KeyWriter {
     }
 
     /// Byte strings: tag, bytes with zeros escaped, end.
-    fn bytes<'a>(&mut self, get: impl Fn(usize) -> &'a [u8], has_zeros: bool, nulls: Option<&NullBuffer>, order: KeyColumnOrder) {
-        let WriteCursor::Scattered(positions) = &mut self.cursor else { unreachable!("a byte string makes the keys variable") };
+    fn bytes<'a>(
+        &mut self,
+        get: impl Fn(usize) -> &'a [u8],
+        has_zeros: bool,
+        nulls: Option<&NullBuffer>,
+        order: KeyColumnOrder,
+    ) {
+        let WriteCursor::Scattered(positions) = &mut self.cursor else {
+            unreachable!("a byte string makes the keys variable")
+        };
         for (row, position) in positions.iter_mut().enumerate() {
             let mut at = *position;
             if !is_valid(nulls, row) {
@@ -491,7 +619,9 @@ impl KeyWriter {
 
     /// Lists (elements and an end) and structs (fields).
     fn nested(&mut self, column: &ArrayRef, children: &BinaryArray, order: KeyColumnOrder) {
-        let WriteCursor::Scattered(positions) = &mut self.cursor else { unreachable!("a nested column makes the keys variable") };
+        let WriteCursor::Scattered(positions) = &mut self.cursor else {
+            unreachable!("a nested column makes the keys variable")
+        };
         let end = is_list(column);
         for (row, position) in positions.iter_mut().enumerate() {
             if !is_valid(column.nulls(), row) {

@@ -21,13 +21,18 @@ impl KeyOrder {
 
     /// From numbers whose low 32 bits are the row.
     fn of_packed(sorted: &[u128], same: impl Fn(&[u128]) -> bool) -> Self {
-        let repeats = sorted.windows(2).any(&same).then(|| std::iter::once(false).chain(sorted.windows(2).map(&same)).collect());
+        let repeats = sorted
+            .windows(2)
+            .any(&same)
+            .then(|| std::iter::once(false).chain(sorted.windows(2).map(&same)).collect());
         KeyOrder { rows: sorted.iter().map(|packed| *packed as u32).collect(), repeats }
     }
 
     fn new<T>(sorted: Vec<(T, u32)>, same: impl Fn(&(T, u32), &(T, u32)) -> bool) -> Self {
         let any = sorted.windows(2).any(|w| same(&w[0], &w[1]));
-        let repeats = any.then(|| (0..sorted.len()).map(|i| i > 0 && same(&sorted[i - 1], &sorted[i])).collect());
+        let repeats = any.then(|| {
+            (0..sorted.len()).map(|i| i > 0 && same(&sorted[i - 1], &sorted[i])).collect()
+        });
         KeyOrder { rows: sorted.into_iter().map(|(_, row)| row).collect(), repeats }
     }
 }
@@ -50,28 +55,39 @@ fn varying_bytes(keys: &BinaryArray) -> Option<Vec<usize>> {
 /// to 16 as one integer. Other keys are compared by a prefix, then in full.
 pub fn key_order(keys: &BinaryArray) -> KeyOrder {
     let varying = varying_bytes(keys);
-    let word = |key: &[u8], at: &[usize]| at.iter().fold(0u64, |packed, i| packed << 8 | u64::from(key[*i]));
-    let pack = |key: &[u8], at: &[usize]| u128::from(word(key, &at[..8])) << (8 * (at.len() - 8)) | u128::from(word(key, &at[8..]));
+    let word = |key: &[u8], at: &[usize]| {
+        at.iter().fold(0u64, |packed, i| packed << 8 | u64::from(key[*i]))
+    };
+    let pack = |key: &[u8], at: &[usize]| {
+        u128::from(word(key, &at[..8])) << (8 * (at.len() - 8)) | u128::from(word(key, &at[8..]))
+    };
     match varying {
         Some(at) if at.len() <= 8 => {
             let packed = (0..keys.len()).map(|i| (word(keys.value(i), &at), i as u32)).collect();
             KeyOrder::new(radix_sort(packed, at.len()), |a, b| a.0 == b.0)
         }
         Some(at) if at.len() <= 12 => {
-            let packed = (0..keys.len()).map(|i| pack(keys.value(i), &at) << 32 | i as u128).collect();
-            KeyOrder::of_packed(&bucket_sort(packed, 8 * at.len() as u32 + 24), |pair| pair[0] >> 32 == pair[1] >> 32)
+            let packed =
+                (0..keys.len()).map(|i| pack(keys.value(i), &at) << 32 | i as u128).collect();
+            KeyOrder::of_packed(&bucket_sort(packed, 8 * at.len() as u32 + 24), |pair| {
+                pair[0] >> 32 == pair[1] >> 32
+            })
         }
         Some(at) if at.len() <= 16 => {
-            let mut packed: Vec<(u128, u32)> = (0..keys.len()).map(|i| (pack(keys.value(i), &at), i as u32)).collect();
+            let mut packed: Vec<(u128, u32)> =
+                (0..keys.len()).map(|i| (pack(keys.value(i), &at), i as u32)).collect();
             packed.sort_unstable();
             KeyOrder::new(packed, |a, b| a.0 == b.0)
         }
         Some(at) => {
-            let packed = (0..keys.len()).map(|i| pack(keys.value(i), &at[..12]) << 32 | i as u128).collect();
+            let packed =
+                (0..keys.len()).map(|i| pack(keys.value(i), &at[..12]) << 32 | i as u128).collect();
             let mut sorted = bucket_sort(packed, 120);
             let whole = |packed: &u128| keys.value(*packed as u32 as usize);
             sorted.chunk_by_mut(|a, b| a >> 32 == b >> 32).for_each(|ties| ties.sort_by_key(whole));
-            KeyOrder::of_packed(&sorted, |pair| pair[0] >> 32 == pair[1] >> 32 && whole(&pair[0]) == whole(&pair[1]))
+            KeyOrder::of_packed(&sorted, |pair| {
+                pair[0] >> 32 == pair[1] >> 32 && whole(&pair[0]) == whole(&pair[1])
+            })
         }
         None => {
             let prefix = |key: &[u8]| {
@@ -80,9 +96,12 @@ pub fn key_order(keys: &BinaryArray) -> KeyOrder {
                 bytes[..n].copy_from_slice(&key[..n]);
                 u128::from_be_bytes(bytes)
             };
-            let mut packed: Vec<(u128, u32)> = (0..keys.len()).map(|i| (prefix(keys.value(i)), i as u32)).collect();
+            let mut packed: Vec<(u128, u32)> =
+                (0..keys.len()).map(|i| (prefix(keys.value(i)), i as u32)).collect();
             let whole = |row: u32| keys.value(row as usize);
-            packed.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| whole(a.1).cmp(whole(b.1))).then(a.1.cmp(&b.1)));
+            packed.sort_unstable_by(|a, b| {
+                a.0.cmp(&b.0).then_with(|| whole(a.1).cmp(whole(b.1))).then(a.1.cmp(&b.1))
+            });
             KeyOrder::new(packed, |a, b| a.0 == b.0 && whole(a.1) == whole(b.1))
         }
     }
@@ -132,7 +151,11 @@ fn radix_sort(mut from: Vec<(u64, u32)>, bytes: usize) -> Vec<(u64, u32)> {
 }
 
 /// Each pass moves the entries to the other slice.
-fn radix_passes<'a>(mut from: &'a mut [(u64, u32)], mut to: &'a mut [(u64, u32)], bytes: std::ops::Range<usize>) {
+fn radix_passes<'a>(
+    mut from: &'a mut [(u64, u32)],
+    mut to: &'a mut [(u64, u32)],
+    bytes: std::ops::Range<usize>,
+) {
     for byte in bytes {
         let digit = |e: &(u64, u32)| (e.0 >> (8 * byte)) as usize & 0xff;
         let mut next = [0usize; 256];
@@ -155,7 +178,11 @@ pub fn take_keys(keys: &BinaryArray, rows: &UInt32Array) -> Result<BinaryArray> 
     /// A copy of a constant size needs no call, so the cache misses of several overlap.
     const SHORT_KEY: usize = 32;
     let (offsets, all) = (keys.value_offsets(), keys.value_data());
-    let spans: Vec<_> = rows.values().iter().map(|row| (offsets[*row as usize] as u32, keys.value_length(*row as usize) as u32)).collect();
+    let spans: Vec<_> = rows
+        .values()
+        .iter()
+        .map(|row| (offsets[*row as usize] as u32, keys.value_length(*row as usize) as u32))
+        .collect();
     let lengths = || spans.iter().map(|(_, len)| *len as usize);
     let mut bytes = Vec::with_capacity(lengths().sum::<usize>() + SHORT_KEY);
     for (rest, len) in spans.iter().map(|(start, len)| (&all[*start as usize..], *len as usize)) {
@@ -202,7 +229,9 @@ mod tests {
                 let keys: Vec<Vec<u8>> = (0..most)
                     .map(|_| {
                         let length = if fixed { longest } else { random.random_range(0..=longest) };
-                        (0..length).map(|i| if i % 3 == 1 { 7 } else { random.random_range(0..=values) }).collect()
+                        (0..length)
+                            .map(|i| if i % 3 == 1 { 7 } else { random.random_range(0..=values) })
+                            .collect()
                     })
                     .collect();
                 let array = BinaryArray::from_iter_values(&keys);
@@ -211,10 +240,18 @@ mod tests {
                 expected.sort_by_key(|i| &keys[*i as usize]);
                 assert_eq!(order.rows, expected);
                 for i in 1..keys.len() {
-                    assert_eq!(order.repeats(i), keys[expected[i - 1] as usize] == keys[expected[i] as usize]);
+                    assert_eq!(
+                        order.repeats(i),
+                        keys[expected[i - 1] as usize] == keys[expected[i] as usize]
+                    );
                 }
                 let taken = take_keys(&array, &UInt32Array::from(expected.clone())).unwrap();
-                assert!(taken.iter().zip(&expected).all(|(k, i)| k == Some(keys[*i as usize].as_slice())));
+                assert!(
+                    taken
+                        .iter()
+                        .zip(&expected)
+                        .all(|(k, i)| k == Some(keys[*i as usize].as_slice()))
+                );
             }
         }
     }

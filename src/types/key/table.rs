@@ -26,9 +26,10 @@ impl TableKeyCodec {
     /// A codec for a table whose first `distribution` key columns decide the vnode.
     pub fn new(fields: Vec<KeyField>, distribution: usize) -> Result<Self> {
         assert!(distribution <= fields.len(), "the distribution key is a prefix of the key");
-        let hashes_key = fields[..distribution]
-            .iter()
-            .all(|f| f.order() == encode::KeyColumnOrder::ASCENDING && hashes_as_key(&stored_type(&f.data_type)));
+        let hashes_key = fields[..distribution].iter().all(|f| {
+            f.order() == encode::KeyColumnOrder::ASCENDING
+                && hashes_as_key(&stored_type(&f.data_type))
+        });
         Ok(TableKeyCodec { codec: KeyCodec::new(fields)?, distribution, hashes_key })
     }
 
@@ -49,7 +50,9 @@ impl TableKeyCodec {
             return None;
         }
         let width = |f: &KeyField| encode::fixed_width(&f.data_type, encode::KeyPurpose::Key);
-        fields[..self.distribution].iter().try_fold(VNODE_BYTES, |bytes, f| Some(bytes + 1 + width(f)?))
+        fields[..self.distribution]
+            .iter()
+            .try_fold(VNODE_BYTES, |bytes, f| Some(bytes + 1 + width(f)?))
     }
 
     /// Table keys. `columns` are all key columns (or the first of them, at least the distribution columns: then the bytes are
@@ -89,7 +92,10 @@ impl TableKeyCodec {
 
     /// The range of all table keys of the vnodes.
     pub fn vnode_range(vnodes: Range<VNode>) -> KeyRange {
-        (Bound::Included(vnodes.start.to_be_bytes().to_vec()), Bound::Excluded(vnodes.end.to_be_bytes().to_vec()))
+        (
+            Bound::Included(vnodes.start.to_be_bytes().to_vec()),
+            Bound::Excluded(vnodes.end.to_be_bytes().to_vec()),
+        )
     }
 
     /// The vnode of a table key; `None` for bytes that are no table key.

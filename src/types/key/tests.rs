@@ -49,7 +49,9 @@ fn flat_types() -> Vec<DataType> {
         T::FixedSizeBinary(3),
         T::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
     ];
-    for unit in [TimeUnit::Second, TimeUnit::Millisecond, TimeUnit::Microsecond, TimeUnit::Nanosecond] {
+    for unit in
+        [TimeUnit::Second, TimeUnit::Millisecond, TimeUnit::Microsecond, TimeUnit::Nanosecond]
+    {
         types.extend([timestamp(unit), T::Duration(unit)]);
     }
     types
@@ -58,7 +60,8 @@ fn flat_types() -> Vec<DataType> {
 fn nested_types() -> Vec<DataType> {
     use DataType as T;
     let list = |t: T| T::List(Arc::new(Field::new_list_field(t, true)));
-    let pair = |a: T, b: T| T::Struct(vec![Field::new("a", a, true), Field::new("b", b, true)].into());
+    let pair =
+        |a: T, b: T| T::Struct(vec![Field::new("a", a, true), Field::new("b", b, true)].into());
     vec![
         list(T::Int32),
         list(T::Utf8),
@@ -88,7 +91,9 @@ fn bytes(rng: &mut SmallRng) -> Vec<u8> {
 
 fn text(rng: &mut SmallRng) -> String {
     let length = [0, 1, 2, 7, 8, 9, 20][rng.random_range(0..7)];
-    (0..length).map(|_| ['\0', '\u{1}', 'a', 'b', 'é', '\u{10FFFF}'][rng.random_range(0..6)]).collect()
+    (0..length)
+        .map(|_| ['\0', '\u{1}', 'a', 'b', 'é', '\u{10FFFF}'][rng.random_range(0..6)])
+        .collect()
 }
 
 fn random_nulls(rng: &mut SmallRng, rows: usize) -> Option<NullBuffer> {
@@ -101,7 +106,9 @@ fn random_column(rng: &mut SmallRng, data_type: &DataType, rows: usize) -> Array
     macro_rules! primitive {
         ($t:ty, $value:expr) => {{
             let values: Vec<_> = (0..rows).map(|_| $value).collect();
-            Arc::new(PrimitiveArray::<$t>::new(values.into(), nulls).with_data_type(data_type.clone())) as ArrayRef
+            Arc::new(
+                PrimitiveArray::<$t>::new(values.into(), nulls).with_data_type(data_type.clone()),
+            ) as ArrayRef
         }};
     }
     macro_rules! units {
@@ -115,7 +122,10 @@ fn random_column(rng: &mut SmallRng, data_type: &DataType, rows: usize) -> Array
         };
     }
     match data_type {
-        T::Boolean => Arc::new(BooleanArray::new((0..rows).map(|_| rng.random_bool(0.5)).collect::<Vec<_>>().into(), nulls)),
+        T::Boolean => Arc::new(BooleanArray::new(
+            (0..rows).map(|_| rng.random_bool(0.5)).collect::<Vec<_>>().into(),
+            nulls,
+        )),
         T::Int8 => primitive!(Int8Type, integer(rng) as i8),
         T::Int16 => primitive!(Int16Type, integer(rng) as i16),
         T::Int32 => primitive!(Int32Type, integer(rng) as i32),
@@ -125,13 +135,28 @@ fn random_column(rng: &mut SmallRng, data_type: &DataType, rows: usize) -> Array
         T::UInt32 => primitive!(UInt32Type, integer(rng) as u32),
         T::UInt64 => primitive!(UInt64Type, integer(rng) as u64),
         // Arrow tells -0 from 0 and NaNs apart: those have a test of their own.
-        T::Float32 => primitive!(Float32Type, Some(f32::from_bits(integer(rng) as u32)).filter(|f| !f.is_nan()).unwrap_or(f32::NAN) + 0.0),
-        T::Float64 => primitive!(Float64Type, Some(f64::from_bits(integer(rng) as u64)).filter(|f| !f.is_nan()).unwrap_or(f64::NAN) + 0.0),
+        T::Float32 => primitive!(
+            Float32Type,
+            Some(f32::from_bits(integer(rng) as u32)).filter(|f| !f.is_nan()).unwrap_or(f32::NAN)
+                + 0.0
+        ),
+        T::Float64 => primitive!(
+            Float64Type,
+            Some(f64::from_bits(integer(rng) as u64)).filter(|f| !f.is_nan()).unwrap_or(f64::NAN)
+                + 0.0
+        ),
         T::Decimal32(..) => primitive!(Decimal32Type, integer(rng) as i32 % 1_000_000_000),
         T::Decimal64(..) => primitive!(Decimal64Type, integer(rng) % 1_000_000_000_000_000_000),
-        T::Decimal128(..) => primitive!(Decimal128Type, i128::from(integer(rng)) * i128::from(integer(rng) % 1_000_000_000_000)),
+        T::Decimal128(..) => primitive!(
+            Decimal128Type,
+            i128::from(integer(rng)) * i128::from(integer(rng) % 1_000_000_000_000)
+        ),
         T::Decimal256(..) => {
-            primitive!(Decimal256Type, i256::from_i128(integer(rng).into()).wrapping_mul(i256::from_i128(integer(rng).into())))
+            primitive!(
+                Decimal256Type,
+                i256::from_i128(integer(rng).into())
+                    .wrapping_mul(i256::from_i128(integer(rng).into()))
+            )
         }
         T::Date32 => primitive!(Date32Type, integer(rng) as i32),
         T::Date64 => primitive!(Date64Type, integer(rng)),
@@ -140,25 +165,48 @@ fn random_column(rng: &mut SmallRng, data_type: &DataType, rows: usize) -> Array
         T::Time64(TimeUnit::Microsecond) => primitive!(Time64MicrosecondType, integer(rng)),
         T::Time64(_) => primitive!(Time64NanosecondType, integer(rng)),
         T::Timestamp(unit, _) => {
-            units!(unit, TimestampSecondType, TimestampMillisecondType, TimestampMicrosecondType, TimestampNanosecondType)
+            units!(
+                unit,
+                TimestampSecondType,
+                TimestampMillisecondType,
+                TimestampMicrosecondType,
+                TimestampNanosecondType
+            )
         }
-        T::Duration(unit) => units!(unit, DurationSecondType, DurationMillisecondType, DurationMicrosecondType, DurationNanosecondType),
+        T::Duration(unit) => units!(
+            unit,
+            DurationSecondType,
+            DurationMillisecondType,
+            DurationMicrosecondType,
+            DurationNanosecondType
+        ),
         T::Interval(_) => {
-            primitive!(IntervalMonthDayNanoType, IntervalMonthDayNano::new(integer(rng) as i32, integer(rng) as i32, integer(rng)))
+            primitive!(
+                IntervalMonthDayNanoType,
+                IntervalMonthDayNano::new(integer(rng) as i32, integer(rng) as i32, integer(rng))
+            )
         }
         T::Utf8 | T::LargeUtf8 | T::Utf8View => {
-            let values: StringArray = (0..rows).map(|r| nulls.as_ref().is_none_or(|n| n.is_valid(r)).then(|| text(rng))).collect();
+            let values: StringArray = (0..rows)
+                .map(|r| nulls.as_ref().is_none_or(|n| n.is_valid(r)).then(|| text(rng)))
+                .collect();
             cast(&values, data_type).unwrap()
         }
         T::Binary | T::LargeBinary | T::BinaryView => {
-            let values: BinaryArray = (0..rows).map(|r| nulls.as_ref().is_none_or(|n| n.is_valid(r)).then(|| bytes(rng))).collect();
+            let values: BinaryArray = (0..rows)
+                .map(|r| nulls.as_ref().is_none_or(|n| n.is_valid(r)).then(|| bytes(rng)))
+                .collect();
             cast(&values, data_type).unwrap()
         }
         T::FixedSizeBinary(width) => {
             let mut builder = FixedSizeBinaryBuilder::new(*width);
             for row in 0..rows {
                 if nulls.as_ref().is_none_or(|n| n.is_valid(row)) {
-                    builder.append_value((0..*width).map(|_| rng.random_range(0..3)).collect::<Vec<u8>>()).unwrap();
+                    builder
+                        .append_value(
+                            (0..*width).map(|_| rng.random_range(0..3)).collect::<Vec<u8>>(),
+                        )
+                        .unwrap();
                 } else {
                     builder.append_null();
                 }
@@ -169,7 +217,12 @@ fn random_column(rng: &mut SmallRng, data_type: &DataType, rows: usize) -> Array
             // NULL rows keep elements below them on purpose.
             let lengths: Vec<usize> = (0..rows).map(|_| rng.random_range(0..4)).collect();
             let values = random_column(rng, field.data_type(), lengths.iter().sum());
-            Arc::new(ListArray::new(field.clone(), OffsetBuffer::from_lengths(lengths), values, nulls))
+            Arc::new(ListArray::new(
+                field.clone(),
+                OffsetBuffer::from_lengths(lengths),
+                values,
+                nulls,
+            ))
         }
         T::Struct(fields) => {
             let columns = fields.iter().map(|f| random_column(rng, f.data_type(), rows)).collect();
@@ -182,32 +235,59 @@ fn random_column(rng: &mut SmallRng, data_type: &DataType, rows: usize) -> Array
 fn compare_rows(columns: &[ArrayRef], fields: &[KeyField], a: usize, b: usize) -> Ordering {
     columns.iter().zip(fields).fold(Ordering::Equal, |so_far, (column, field)| {
         so_far.then_with(|| {
-            let options = SortOptions { descending: field.descending, nulls_first: field.nulls_first };
+            let options =
+                SortOptions { descending: field.descending, nulls_first: field.nulls_first };
             make_comparator(column, column, options).unwrap()(a, b)
         })
     })
 }
 
 /// Encodes, then checks order, round trip, prefixes and the codec of slices.
-fn check(seed: u64, fields: Vec<KeyField>, columns: Vec<ArrayRef>, rows: usize, compare: impl Fn(usize, usize) -> Ordering) {
+fn check(
+    seed: u64,
+    fields: Vec<KeyField>,
+    columns: Vec<ArrayRef>,
+    rows: usize,
+    compare: impl Fn(usize, usize) -> Ordering,
+) {
     let codec = KeyCodec::new(fields.clone()).unwrap();
     let keys = codec.encode(&columns, rows).unwrap();
     assert_eq!(keys.len(), rows);
     for a in 0..rows {
         for b in 0..rows {
-            assert_eq!(keys.value(a).cmp(keys.value(b)), compare(a, b), "seed {seed}, rows {a} and {b} of {fields:?}: {columns:?}");
-            assert!(a == b || keys.value(a) == keys.value(b) || !keys.value(b).starts_with(keys.value(a)), "seed {seed}: key is a prefix");
+            assert_eq!(
+                keys.value(a).cmp(keys.value(b)),
+                compare(a, b),
+                "seed {seed}, rows {a} and {b} of {fields:?}: {columns:?}"
+            );
+            assert!(
+                a == b
+                    || keys.value(a) == keys.value(b)
+                    || !keys.value(b).starts_with(keys.value(a)),
+                "seed {seed}: key is a prefix"
+            );
         }
     }
     assert_eq!(codec.decode(&keys).unwrap(), columns, "seed {seed}, {fields:?}");
     for k in 0..=columns.len() {
         let prefix = codec.encode(&columns[..k], rows).unwrap();
-        assert!((0..rows).all(|r| keys.value(r).starts_with(prefix.value(r))), "seed {seed}: {k} columns are no prefix");
+        assert!(
+            (0..rows).all(|r| keys.value(r).starts_with(prefix.value(r))),
+            "seed {seed}: {k} columns are no prefix"
+        );
     }
     let (from, count) = (rows / 3, rows / 2);
     let slices: Vec<ArrayRef> = columns.iter().map(|c| c.slice(from, count)).collect();
-    assert_eq!(codec.encode(&slices, count).unwrap(), keys.slice(from, count), "seed {seed}: slice");
-    assert_eq!(codec.decode(&keys.slice(from, count)).unwrap(), slices, "seed {seed}: decoded slice");
+    assert_eq!(
+        codec.encode(&slices, count).unwrap(),
+        keys.slice(from, count),
+        "seed {seed}: slice"
+    );
+    assert_eq!(
+        codec.decode(&keys.slice(from, count)).unwrap(),
+        slices,
+        "seed {seed}: decoded slice"
+    );
 }
 
 #[test]
@@ -217,13 +297,25 @@ fn order_is_that_of_arrow_and_values_come_back() {
         let mut rng = SmallRng::seed_from_u64(seed);
         let fields: Vec<KeyField> = (0..rng.random_range(1..4))
             .map(|i| {
-                let t = if i == 0 { &types[seed as usize % types.len()] } else { &types[rng.random_range(0..types.len())] };
-                KeyField { is_canonical: false, data_type: t.clone(), descending: rng.random(), nulls_first: rng.random() }
+                let t = if i == 0 {
+                    &types[seed as usize % types.len()]
+                } else {
+                    &types[rng.random_range(0..types.len())]
+                };
+                KeyField {
+                    is_canonical: false,
+                    data_type: t.clone(),
+                    descending: rng.random(),
+                    nulls_first: rng.random(),
+                }
             })
             .collect();
         let rows = rng.random_range(0..20);
-        let columns: Vec<ArrayRef> = fields.iter().map(|f| random_column(&mut rng, &f.data_type, rows)).collect();
-        check(seed, fields.clone(), columns.clone(), rows, |a, b| compare_rows(&columns, &fields, a, b));
+        let columns: Vec<ArrayRef> =
+            fields.iter().map(|f| random_column(&mut rng, &f.data_type, rows)).collect();
+        check(seed, fields.clone(), columns.clone(), rows, |a, b| {
+            compare_rows(&columns, &fields, a, b)
+        });
     }
 }
 
@@ -234,13 +326,27 @@ fn lists_and_structs_order_like_arrow_with_nulls_as_the_largest_elements() {
         let mut rng = SmallRng::seed_from_u64(seed);
         // NULL elements are the largest in both codecs only with these pairs of options.
         let descending = rng.random();
-        let nested =
-            KeyField { is_canonical: false, data_type: types[seed as usize % types.len()].clone(), descending, nulls_first: descending };
-        let fields =
-            vec![nested, KeyField { is_canonical: false, data_type: DataType::Int32, descending: rng.random(), nulls_first: rng.random() }];
+        let nested = KeyField {
+            is_canonical: false,
+            data_type: types[seed as usize % types.len()].clone(),
+            descending,
+            nulls_first: descending,
+        };
+        let fields = vec![
+            nested,
+            KeyField {
+                is_canonical: false,
+                data_type: DataType::Int32,
+                descending: rng.random(),
+                nulls_first: rng.random(),
+            },
+        ];
         let rows = rng.random_range(0..20);
-        let columns: Vec<ArrayRef> = fields.iter().map(|f| random_column(&mut rng, &f.data_type, rows)).collect();
-        check(seed, fields.clone(), columns.clone(), rows, |a, b| compare_rows(&columns, &fields, a, b));
+        let columns: Vec<ArrayRef> =
+            fields.iter().map(|f| random_column(&mut rng, &f.data_type, rows)).collect();
+        check(seed, fields.clone(), columns.clone(), rows, |a, b| {
+            compare_rows(&columns, &fields, a, b)
+        });
     }
 }
 
@@ -254,7 +360,14 @@ fn intervals_compare_by_months_of_30_days() {
         let span = |r: usize| {
             let v = values.value(r);
             let days = i128::from(v.months) * 30 + i128::from(v.days);
-            (values.is_null(r), (!values.is_null(r)).then_some((days * 86_400_000_000_000 + i128::from(v.nanoseconds), v.months, v.days)))
+            (
+                values.is_null(r),
+                (!values.is_null(r)).then_some((
+                    days * 86_400_000_000_000 + i128::from(v.nanoseconds),
+                    v.months,
+                    v.days,
+                )),
+            )
         };
         check(seed, fields.clone(), vec![column], 16, |a, b| span(a).cmp(&span(b)));
     }
@@ -268,20 +381,43 @@ fn intervals_compare_by_months_of_30_days() {
 #[test]
 fn floats_have_one_zero_and_one_nan_above_infinity() {
     let negative_nan = f64::from_bits(f64::NAN.to_bits() | 1 << 63 | 7);
-    let column: ArrayRef =
-        Arc::new(Float64Array::from(vec![f64::NEG_INFINITY, -1.5, -0.0, 0.0, 1e-300, f64::INFINITY, f64::NAN, negative_nan]));
+    let column: ArrayRef = Arc::new(Float64Array::from(vec![
+        f64::NEG_INFINITY,
+        -1.5,
+        -0.0,
+        0.0,
+        1e-300,
+        f64::INFINITY,
+        f64::NAN,
+        negative_nan,
+    ]));
     for descending in [false, true] {
-        let codec =
-            KeyCodec::new(vec![KeyField { is_canonical: false, data_type: DataType::Float64, descending, nulls_first: false }]).unwrap();
+        let codec = KeyCodec::new(vec![KeyField {
+            is_canonical: false,
+            data_type: DataType::Float64,
+            descending,
+            nulls_first: false,
+        }])
+        .unwrap();
         let keys = codec.encode(std::slice::from_ref(&column), 8).unwrap();
-        let order = |a: usize, b: usize| if descending { keys.value(b).cmp(keys.value(a)) } else { keys.value(a).cmp(keys.value(b)) };
+        let order = |a: usize, b: usize| {
+            if descending {
+                keys.value(b).cmp(keys.value(a))
+            } else {
+                keys.value(a).cmp(keys.value(b))
+            }
+        };
         for (a, b) in [(0, 1), (1, 2), (3, 4), (4, 5), (5, 6)] {
             assert_eq!(order(a, b), Ordering::Less, "{a} and {b}");
         }
         assert_eq!((order(2, 3), order(6, 7)), (Ordering::Equal, Ordering::Equal));
         let back = codec.decode(&keys).unwrap();
         let back = back[0].as_primitive::<Float64Type>();
-        assert!(back.value(2).is_sign_positive() && back.value(7).is_nan() && back.value(7).is_sign_positive());
+        assert!(
+            back.value(2).is_sign_positive()
+                && back.value(7).is_nan()
+                && back.value(7).is_sign_positive()
+        );
     }
     let singles: ArrayRef = Arc::new(Float32Array::from(vec![-0.0, 0.0, f32::NAN, -f32::NAN]));
     let vnodes = vnode::of_columns(&[singles], 4).unwrap();
@@ -295,8 +431,14 @@ fn hex(bytes: &[u8]) -> String {
 /// The bytes of one value and of NULL, ascending NULLS LAST and descending NULLS FIRST.
 fn golden(column: ArrayRef) -> [String; 4] {
     let encode = |descending, nulls_first| {
-        let field = KeyField { is_canonical: false, data_type: column.data_type().clone(), descending, nulls_first };
-        let keys = KeyCodec::new(vec![field]).unwrap().encode(std::slice::from_ref(&column), 2).unwrap();
+        let field = KeyField {
+            is_canonical: false,
+            data_type: column.data_type().clone(),
+            descending,
+            nulls_first,
+        };
+        let keys =
+            KeyCodec::new(vec![field]).unwrap().encode(std::slice::from_ref(&column), 2).unwrap();
         [hex(keys.value(0)), hex(keys.value(1))]
     };
     let ([a, b], [c, d]) = (encode(false, false), encode(true, true));
@@ -307,18 +449,37 @@ fn golden(column: ArrayRef) -> [String; 4] {
 fn golden_bytes() {
     let cases: Vec<(ArrayRef, [&str; 4])> = vec![
         (Arc::new(BooleanArray::from(vec![Some(true), None])), ["0101", "0200", "01fe", "0000"]),
-        (Arc::new(Int16Array::from(vec![Some(-2), None])), ["017ffe", "020000", "018001", "000000"]),
-        (Arc::new(Int32Array::from(vec![Some(1), None])), ["0180000001", "0200000000", "017ffffffe", "0000000000"]),
+        (
+            Arc::new(Int16Array::from(vec![Some(-2), None])),
+            ["017ffe", "020000", "018001", "000000"],
+        ),
+        (
+            Arc::new(Int32Array::from(vec![Some(1), None])),
+            ["0180000001", "0200000000", "017ffffffe", "0000000000"],
+        ),
         (
             Arc::new(Int64Array::from(vec![Some(-1), None])),
-            ["017fffffffffffffff", "020000000000000000", "018000000000000000", "000000000000000000"],
+            [
+                "017fffffffffffffff",
+                "020000000000000000",
+                "018000000000000000",
+                "000000000000000000",
+            ],
         ),
         (Arc::new(UInt8Array::from(vec![Some(7), None])), ["0107", "0200", "01f8", "0000"]),
         (
             Arc::new(Float64Array::from(vec![Some(1.0), None])),
-            ["01bff0000000000000", "020000000000000000", "01400fffffffffffff", "000000000000000000"],
+            [
+                "01bff0000000000000",
+                "020000000000000000",
+                "01400fffffffffffff",
+                "000000000000000000",
+            ],
         ),
-        (Arc::new(Float32Array::from(vec![Some(-1.0), None])), ["01407fffff", "0200000000", "01bf800000", "0000000000"]),
+        (
+            Arc::new(Float32Array::from(vec![Some(-1.0), None])),
+            ["01407fffff", "0200000000", "01bf800000", "0000000000"],
+        ),
         (
             Arc::new(Decimal128Array::from(vec![Some(-1), None])),
             [
@@ -330,13 +491,27 @@ fn golden_bytes() {
         ),
         (
             Arc::new(TimestampMicrosecondArray::from(vec![Some(256), None])),
-            ["018000000000000100", "020000000000000000", "017ffffffffffffeff", "000000000000000000"],
+            [
+                "018000000000000100",
+                "020000000000000000",
+                "017ffffffffffffeff",
+                "000000000000000000",
+            ],
         ),
-        (Arc::new(StringArray::from(vec![Some("a\0b"), None])), ["016100ff620000", "02", "019eff009dffff", "00"]),
-        (Arc::new(StringArray::from(vec![Some(""), None])), ["010000", "02", "01ffff", "00"]),
-        (Arc::new(BinaryArray::from(vec![Some(&[0xFFu8, 1][..]), None])), ["01ff010000", "02", "0100feffff", "00"]),
         (
-            Arc::new(IntervalMonthDayNanoArray::from(vec![Some(IntervalMonthDayNano::new(1, 2, 3)), None])),
+            Arc::new(StringArray::from(vec![Some("a\0b"), None])),
+            ["016100ff620000", "02", "019eff009dffff", "00"],
+        ),
+        (Arc::new(StringArray::from(vec![Some(""), None])), ["010000", "02", "01ffff", "00"]),
+        (
+            Arc::new(BinaryArray::from(vec![Some(&[0xFFu8, 1][..]), None])),
+            ["01ff010000", "02", "0100feffff", "00"],
+        ),
+        (
+            Arc::new(IntervalMonthDayNanoArray::from(vec![
+                Some(IntervalMonthDayNano::new(1, 2, 3)),
+                None,
+            ])),
             [
                 "0180000000000000000009d29229e000038000000180000002",
                 "02000000000000000000000000000000000000000000000000",
@@ -345,13 +520,20 @@ fn golden_bytes() {
             ],
         ),
         (
-            Arc::new(ListArray::from_iter_primitive::<Int8Type, _, _>(vec![Some(vec![Some(1), None]), None])),
+            Arc::new(ListArray::from_iter_primitive::<Int8Type, _, _>(vec![
+                Some(vec![Some(1), None]),
+                None,
+            ])),
             ["010181020000", "02", "01fe7efdffff", "00"],
         ),
         (
             Arc::new(StructArray::new(
-                vec![Field::new("a", DataType::Int8, true), Field::new("b", DataType::Utf8, true)].into(),
-                vec![Arc::new(Int8Array::from(vec![1, 1])), Arc::new(StringArray::from(vec![Some("x"), None]))],
+                vec![Field::new("a", DataType::Int8, true), Field::new("b", DataType::Utf8, true)]
+                    .into(),
+                vec![
+                    Arc::new(Int8Array::from(vec![1, 1])),
+                    Arc::new(StringArray::from(vec![Some("x"), None])),
+                ],
                 Some(vec![true, false].into()),
             )),
             ["01018101780000", "02", "01fe7efe87ffff", "00"],
@@ -378,12 +560,17 @@ fn table_keys_start_with_the_vnode_of_their_distribution() {
             .collect();
         let distribution = rng.random_range(0..=fields.len());
         let codec = TableKeyCodec::new(fields.clone(), distribution).unwrap();
-        let columns: Vec<ArrayRef> = fields.iter().map(|f| random_column(&mut rng, &f.data_type, 12)).collect();
+        let columns: Vec<ArrayRef> =
+            fields.iter().map(|f| random_column(&mut rng, &f.data_type, 12)).collect();
         let keys = codec.encode(&columns, 12).unwrap();
         let plain = codec.codec().encode(&columns, 12).unwrap();
         let vnodes = vnode::of_columns(&columns[..distribution], 12).unwrap();
         for (row, vnode) in vnodes.iter().enumerate() {
-            assert_eq!(TableKeyCodec::vnode_of_key(keys.value(row)), Some(*vnode), "seed {seed}, {fields:?}");
+            assert_eq!(
+                TableKeyCodec::vnode_of_key(keys.value(row)),
+                Some(*vnode),
+                "seed {seed}, {fields:?}"
+            );
             assert_eq!(&keys.value(row)[2..], plain.value(row), "seed {seed}");
         }
         assert_eq!(codec.decode(&keys).unwrap(), columns, "seed {seed}");
@@ -394,8 +581,17 @@ fn table_keys_start_with_the_vnode_of_their_distribution() {
             assert_eq!(ranges.len(), if k >= distribution { 1 } else { 256 });
             let prefix = codec.codec().encode(&one, 1).unwrap();
             for other in 0..12 {
-                let inside = ranges.iter().filter(|r| std::ops::RangeBounds::<Vec<u8>>::contains(*r, &keys.value(other).to_vec())).count();
-                assert_eq!(inside, usize::from(plain.value(other).starts_with(prefix.value(0))), "seed {seed}, prefix of {k}, row {other}");
+                let inside = ranges
+                    .iter()
+                    .filter(|r| {
+                        std::ops::RangeBounds::<Vec<u8>>::contains(*r, &keys.value(other).to_vec())
+                    })
+                    .count();
+                assert_eq!(
+                    inside,
+                    usize::from(plain.value(other).starts_with(prefix.value(0))),
+                    "seed {seed}, prefix of {k}, row {other}"
+                );
             }
         }
     }
@@ -403,15 +599,24 @@ fn table_keys_start_with_the_vnode_of_their_distribution() {
 
 #[test]
 fn equal_decimals_of_different_scale_hash_alike() {
-    let narrow: ArrayRef = Arc::new(Decimal128Array::from(vec![150, 0, -7]).with_precision_and_scale(10, 1).unwrap());
-    let wide: ArrayRef =
-        Arc::new(Decimal256Array::from_iter_values([15_000, 0, -700].map(i256::from_i128)).with_precision_and_scale(50, 3).unwrap());
+    let narrow: ArrayRef =
+        Arc::new(Decimal128Array::from(vec![150, 0, -7]).with_precision_and_scale(10, 1).unwrap());
+    let wide: ArrayRef = Arc::new(
+        Decimal256Array::from_iter_values([15_000, 0, -700].map(i256::from_i128))
+            .with_precision_and_scale(50, 3)
+            .unwrap(),
+    );
     assert_eq!(vnode::of_columns(&[narrow], 3).unwrap(), vnode::of_columns(&[wide], 3).unwrap());
 }
 
 #[test]
 fn random_and_damaged_bytes_never_panic() {
-    let types = [flat_types(), nested_types(), vec![DataType::Null, DataType::Interval(IntervalUnit::MonthDayNano)]].concat();
+    let types = [
+        flat_types(),
+        nested_types(),
+        vec![DataType::Null, DataType::Interval(IntervalUnit::MonthDayNano)],
+    ]
+    .concat();
     let mut refused = 0;
     for seed in 0..4000u64 {
         let mut rng = SmallRng::seed_from_u64(seed);
@@ -426,11 +631,14 @@ fn random_and_damaged_bytes_never_panic() {
         let codec = KeyCodec::new(fields.clone()).unwrap();
         let damaged: Vec<u8> = if rng.random() {
             let length = rng.random_range(0..40);
-            (0..length).map(|_| [0, 1, 2, 0xFF, 0xFE, rng.random()][rng.random_range(0..6)]).collect()
+            (0..length)
+                .map(|_| [0, 1, 2, 0xFF, 0xFE, rng.random()][rng.random_range(0..6)])
+                .collect()
         } else if fields.iter().any(|f| f.data_type == DataType::Null) {
             vec![]
         } else {
-            let columns: Vec<ArrayRef> = fields.iter().map(|f| random_column(&mut rng, &f.data_type, 1)).collect();
+            let columns: Vec<ArrayRef> =
+                fields.iter().map(|f| random_column(&mut rng, &f.data_type, 1)).collect();
             let mut bytes = codec.encode(&columns, 1).unwrap().value(0).to_vec();
             let at = rng.random_range(0..bytes.len());
             match rng.random_range(0..3) {
@@ -450,7 +658,10 @@ fn random_and_damaged_bytes_never_panic() {
 
 #[test]
 fn wrong_columns_and_unordered_types_are_refused() {
-    let map = DataType::Map(Arc::new(Field::new("entries", DataType::Struct(Fields::empty()), false)), false);
+    let map = DataType::Map(
+        Arc::new(Field::new("entries", DataType::Struct(Fields::empty()), false)),
+        false,
+    );
     let refusal = KeyCodec::new(vec![KeyField::ascending(map)]).unwrap_err();
     assert_eq!(refusal.kind(), ErrorKind::User);
     assert!(refusal.message().ends_with("cannot be part of a key"), "{refusal}");
@@ -468,5 +679,8 @@ fn prefix_end_is_the_next_string_that_does_not_start_with_the_prefix() {
     assert_eq!(prefix_end(&[1, 0xFF]), Some(vec![2]));
     assert_eq!(prefix_end(&[0xFF, 0xFF]), None);
     assert_eq!(prefix_end(&[]), None);
-    assert_eq!(TableKeyCodec::vnode_range(0..256), (Bound::Included(vec![0, 0]), Bound::Excluded(vec![1, 0])));
+    assert_eq!(
+        TableKeyCodec::vnode_range(0..256),
+        (Bound::Included(vec![0, 0]), Bound::Excluded(vec![1, 0]))
+    );
 }

@@ -1,7 +1,10 @@
 //! The operators and rounding, with the scales that PostgreSQL gives their results. Each tries 128-bit integers first.
 
 use super::Numeric::{self, Big, Infinity, NaN, NegativeInfinity, Small};
-use super::{MAX_INTEGER_DIGITS, MAX_PRECISION, MAX_SCALE, POWERS_OF_TEN, Rounding, SIGNIFICANT_DIGITS, overflow, power_of_ten};
+use super::{
+    MAX_INTEGER_DIGITS, MAX_PRECISION, MAX_SCALE, POWERS_OF_TEN, Rounding, SIGNIFICANT_DIGITS,
+    overflow, power_of_ten,
+};
 use crate::{Error, Result, SqlState};
 use num_bigint::{BigInt, Sign};
 
@@ -41,7 +44,15 @@ impl Rounding {
         let quotient = dividend / divisor;
         match (dividend - quotient.wrapping_mul(divisor)).unsigned_abs() {
             0 => quotient,
-            rest => quotient + i128::from(self.step((dividend < 0) != (divisor < 0), 2 * rest >= divisor.unsigned_abs())),
+            rest => {
+                quotient
+                    + i128::from(
+                        self.step(
+                            (dividend < 0) != (divisor < 0),
+                            2 * rest >= divisor.unsigned_abs(),
+                        ),
+                    )
+            }
         }
     }
 
@@ -51,7 +62,11 @@ impl Rounding {
         if twice_rest.sign() == Sign::NoSign {
             return quotient;
         }
-        quotient + self.step(dividend.sign() != divisor.sign(), twice_rest.magnitude() >= divisor.magnitude())
+        quotient
+            + self.step(
+                dividend.sign() != divisor.sign(),
+                twice_rest.magnitude() >= divisor.magnitude(),
+            )
     }
 }
 
@@ -66,7 +81,11 @@ pub(super) fn infinity(sign: i64) -> Numeric {
 
 /// The scale of an inexact result whose first digit is at about `10^weight`.
 pub(super) fn result_scale(weight: i64, operands: &[&Numeric]) -> i64 {
-    operands.iter().map(|operand| operand.scale()).fold(SIGNIFICANT_DIGITS - weight, i64::max).min(MAX_PRECISION)
+    operands
+        .iter()
+        .map(|operand| operand.scale())
+        .fold(SIGNIFICANT_DIGITS - weight, i64::max)
+        .min(MAX_PRECISION)
 }
 
 impl Numeric {
@@ -88,9 +107,15 @@ impl Numeric {
     /// Both coefficients at the larger scale, if they fit.
     #[inline(always)]
     fn aligned(&self, other: &Numeric) -> Option<(i128, i128, u32)> {
-        let (&Small(left, left_scale), &Small(right, right_scale)) = (self, other) else { return None };
+        let (&Small(left, left_scale), &Small(right, right_scale)) = (self, other) else {
+            return None;
+        };
         let scale = left_scale.max(right_scale);
-        Some((shifted(left, (scale - left_scale).into())?, shifted(right, (scale - right_scale).into())?, scale))
+        Some((
+            shifted(left, (scale - left_scale).into())?,
+            shifted(right, (scale - right_scale).into())?,
+            scale,
+        ))
     }
 
     /// The sum, which may be beyond the limits.
@@ -107,7 +132,9 @@ impl Numeric {
     fn plus_big(&self, other: &Numeric) -> Numeric {
         let scale = self.scale().max(other.scale());
         match (self.is_finite(), other.is_finite()) {
-            (true, true) => Numeric::new(self.coefficient_at(scale) + other.coefficient_at(scale), scale),
+            (true, true) => {
+                Numeric::new(self.coefficient_at(scale) + other.coefficient_at(scale), scale)
+            }
             (false, false) if self != other => NaN,
             (false, _) => self.clone(),
             (true, false) => other.clone(),
@@ -151,7 +178,9 @@ impl Numeric {
     #[inline(always)]
     pub fn multiply(&self, other: &Numeric) -> Result<Numeric> {
         match self.times(other) {
-            Small(coefficient, scale) if i64::from(scale) <= MAX_SCALE => Ok(Small(coefficient, scale)),
+            Small(coefficient, scale) if i64::from(scale) <= MAX_SCALE => {
+                Ok(Small(coefficient, scale))
+            }
             other => other.round(other.scale(), Rounding::HalfAwayFromZero),
         }
     }
@@ -185,18 +214,27 @@ impl Numeric {
         let shift = scale - self.scale() + divisor.scale();
         let (up, down) = (shift.max(0), (-shift).max(0));
         match (self, divisor) {
-            (NaN, _) | (_, NaN) | (Infinity | NegativeInfinity, Infinity | NegativeInfinity) => return Ok(NaN),
+            (NaN, _) | (_, NaN) | (Infinity | NegativeInfinity, Infinity | NegativeInfinity) => {
+                return Ok(NaN);
+            }
             (_, Small(0, _)) => return Err(division_by_zero()),
-            (Infinity | NegativeInfinity, _) => return Ok(infinity(self.signum() * divisor.signum())),
+            (Infinity | NegativeInfinity, _) => {
+                return Ok(infinity(self.signum() * divisor.signum()));
+            }
             (_, Infinity | NegativeInfinity) => return Ok(Numeric::ZERO),
             (Small(dividend, _), Small(divisor, _)) => {
-                if let Some((dividend, divisor)) = shifted(*dividend, up).zip(shifted(*divisor, down)) {
+                if let Some((dividend, divisor)) =
+                    shifted(*dividend, up).zip(shifted(*divisor, down))
+                {
                     return Ok(Small(rounding.divide_small(dividend, divisor), scale as u32));
                 }
             }
             _ => {}
         }
-        let quotient = rounding.divide(&(self.coefficient() * power_of_ten(up)), &(divisor.coefficient() * power_of_ten(down)));
+        let quotient = rounding.divide(
+            &(self.coefficient() * power_of_ten(up)),
+            &(divisor.coefficient() * power_of_ten(down)),
+        );
         Numeric::new(quotient, scale).within_limits()
     }
 
@@ -223,16 +261,18 @@ impl Numeric {
         let dropped = self.scale() - scale;
         let small = match *self {
             Small(coefficient, _) if dropped <= 0 => shifted(coefficient, -dropped),
-            Small(coefficient, _) => {
-                POWERS_OF_TEN.get(dropped as usize).and_then(|unit| shifted(rounding.divide_small(coefficient, *unit), (-scale).max(0)))
-            }
+            Small(coefficient, _) => POWERS_OF_TEN.get(dropped as usize).and_then(|unit| {
+                shifted(rounding.divide_small(coefficient, *unit), (-scale).max(0))
+            }),
             Big(..) => None,
             _ => return self.clone(),
         };
         match small {
             Some(coefficient) => Small(coefficient, scale.max(0) as u32),
             None if dropped <= 0 => Numeric::new(self.coefficient_at(scale), scale),
-            None => Numeric::new(rounding.divide(&self.coefficient(), &power_of_ten(dropped)), scale),
+            None => {
+                Numeric::new(rounding.divide(&self.coefficient(), &power_of_ten(dropped)), scale)
+            }
         }
     }
 
@@ -254,12 +294,18 @@ impl Numeric {
         if divisor.is_zero() {
             return Ok(divisor);
         }
-        self.quotient(&divisor, 0, Rounding::TowardZero)?.times(other).abs().round(divisor.scale(), Rounding::TowardZero)
+        self.quotient(&divisor, 0, Rounding::TowardZero)?
+            .times(other)
+            .abs()
+            .round(divisor.scale(), Rounding::TowardZero)
     }
 
     pub fn factorial(of: i64) -> Result<Numeric> {
         match of {
-            ..0 => Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "factorial of a negative number is undefined")),
+            ..0 => Err(Error::user(
+                SqlState::NUMERIC_OUT_OF_RANGE,
+                "factorial of a negative number is undefined",
+            )),
             0..=MAX_FACTORIAL => Ok(Numeric::new((2..=of).product(), 0)),
             _ => Err(overflow()),
         }

@@ -6,7 +6,10 @@ use crate::nested::{has_leaf, map_leaves};
 use crate::sql_types::sql_name;
 use crate::value_parse::{out_of_range, parse_decimal256};
 use crate::{Error, Result};
-use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, BinaryViewArray, NullBufferBuilder, PrimitiveArray};
+use arrow::array::{
+    Array, ArrayRef, ArrowPrimitiveType, AsArray, BinaryViewArray, NullBufferBuilder,
+    PrimitiveArray,
+};
 use arrow::buffer::{NullBuffer, ScalarBuffer};
 use arrow::datatypes::*;
 use num_bigint::BigInt;
@@ -26,15 +29,27 @@ impl NumericReader {
     pub fn new(values: &dyn Array) -> Result<Self> {
         Ok(match values.data_type() {
             DataType::BinaryView => NumericReader::Variable(values.as_binary_view().clone()),
-            DataType::Decimal128(_, scale) => NumericReader::Decimal(values.as_primitive::<Decimal128Type>().values().clone(), *scale),
-            of @ DataType::Decimal256(_, scale) => {
-                NumericReader::Wide(values.as_primitive::<Decimal256Type>().values().clone(), *scale, *of == LEGACY_NUMERIC)
+            DataType::Decimal128(_, scale) => NumericReader::Decimal(
+                values.as_primitive::<Decimal128Type>().values().clone(),
+                *scale,
+            ),
+            of @ DataType::Decimal256(_, scale) => NumericReader::Wide(
+                values.as_primitive::<Decimal256Type>().values().clone(),
+                *scale,
+                *of == LEGACY_NUMERIC,
+            ),
+            DataType::UInt64 => {
+                NumericReader::new(&arrow::compute::cast(values, &DataType::Decimal128(20, 0))?)?
             }
-            DataType::UInt64 => NumericReader::new(&arrow::compute::cast(values, &DataType::Decimal128(20, 0))?)?,
-            of if of.is_integer() || of.is_null() => {
-                NumericReader::Integer(arrow::compute::cast(values, &DataType::Int64)?.as_primitive::<Int64Type>().values().clone())
+            of if of.is_integer() || of.is_null() => NumericReader::Integer(
+                arrow::compute::cast(values, &DataType::Int64)?
+                    .as_primitive::<Int64Type>()
+                    .values()
+                    .clone(),
+            ),
+            other => {
+                return Err(Error::internal(format!("type {} is read as numeric", sql_name(other))));
             }
-            other => return Err(Error::internal(format!("type {} is read as numeric", sql_name(other)))),
         })
     }
 
@@ -43,7 +58,9 @@ impl NumericReader {
     pub fn narrow(&self, row: usize) -> Option<(i64, u32)> {
         match self {
             NumericReader::Variable(values) => read_view(values.views()[row]),
-            NumericReader::Decimal(values, scale) => i64::try_from(values[row]).ok().zip(u32::try_from(*scale).ok()),
+            NumericReader::Decimal(values, scale) => {
+                i64::try_from(values[row]).ok().zip(u32::try_from(*scale).ok())
+            }
             NumericReader::Integer(values) => Some((values[row], 0)),
             NumericReader::Wide(..) => None,
         }
@@ -53,7 +70,9 @@ impl NumericReader {
     #[inline(always)]
     pub fn add_narrow(&self, row: usize, sum: &mut Numeric) -> bool {
         match (sum, self.narrow(row)) {
-            (Numeric::Small(sum, scale), Some((term, own))) if *scale == own && matches!(*sum >> 126, -1 | 0) => {
+            (Numeric::Small(sum, scale), Some((term, own)))
+                if *scale == own && matches!(*sum >> 126, -1 | 0) =>
+            {
                 *sum = sum.wrapping_add(term.into());
                 true
             }
@@ -67,7 +86,9 @@ impl NumericReader {
             NumericReader::Variable(values) => Numeric::at(values, row),
             NumericReader::Decimal(values, scale) => Numeric::from_decimal(values[row], *scale),
             NumericReader::Integer(values) => values[row].into(),
-            NumericReader::Wide(values, scale, is_trimmed) => from_wide(values[row], *scale, *is_trimmed),
+            NumericReader::Wide(values, scale, is_trimmed) => {
+                from_wide(values[row], *scale, *is_trimmed)
+            }
         }
     }
 }
@@ -89,7 +110,10 @@ impl Numeric {
 }
 
 /// A column of any number type, by assignment casts.
-pub fn collect(values: impl IntoIterator<Item = Result<Option<Numeric>>>, to: &DataType) -> Result<ArrayRef> {
+pub fn collect(
+    values: impl IntoIterator<Item = Result<Option<Numeric>>>,
+    to: &DataType,
+) -> Result<ArrayRef> {
     fn primitive<T: ArrowPrimitiveType>(
         values: impl Iterator<Item = Result<Option<Numeric>>>,
         to: &DataType,
@@ -109,24 +133,35 @@ pub fn collect(values: impl IntoIterator<Item = Result<Option<Numeric>>>, to: &D
             })?;
             out.finish(nulls)
         }
-        DataType::Decimal128(precision, scale) => primitive::<Decimal128Type>(values, to, |value| value.to_decimal(precision, scale)),
+        DataType::Decimal128(precision, scale) => {
+            primitive::<Decimal128Type>(values, to, |value| value.to_decimal(precision, scale))
+        }
         _ => {
             let name = sql_name(to);
             match *to {
                 DataType::Decimal256(precision, scale) => {
-                    primitive::<Decimal256Type>(values, to, |value| parse_decimal256(&value.to_string(), precision, scale))
+                    primitive::<Decimal256Type>(values, to, |value| {
+                        parse_decimal256(&value.to_string(), precision, scale)
+                    })
                 }
-                DataType::Float64 => primitive::<Float64Type>(values, to, |value| in_range(value, value.to_double(), to)),
-                DataType::Float32 => {
-                    primitive::<Float32Type>(values, to, |value| in_range(value, value.to_string().parse().unwrap_or(f32::NAN), to))
-                }
+                DataType::Float64 => primitive::<Float64Type>(values, to, |value| {
+                    in_range(value, value.to_double(), to)
+                }),
+                DataType::Float32 => primitive::<Float32Type>(values, to, |value| {
+                    in_range(value, value.to_string().parse().unwrap_or(f32::NAN), to)
+                }),
                 _ => {
-                    let integers = primitive::<Int64Type>(values, &DataType::Int64, |value| value.to_integer(&name))?;
+                    let integers = primitive::<Int64Type>(values, &DataType::Int64, |value| {
+                        value.to_integer(&name)
+                    })?;
                     let narrow = arrow::compute::cast(&integers, to)?;
                     let is_whole = narrow.null_count() == integers.null_count();
-                    is_whole
-                        .then_some(narrow)
-                        .ok_or_else(|| Error::user(crate::SqlState::NUMERIC_OUT_OF_RANGE, format!("{name} out of range")))
+                    is_whole.then_some(narrow).ok_or_else(|| {
+                        Error::user(
+                            crate::SqlState::NUMERIC_OUT_OF_RANGE,
+                            format!("{name} out of range"),
+                        )
+                    })
                 }
             }
         }
@@ -135,7 +170,10 @@ pub fn collect(values: impl IntoIterator<Item = Result<Option<Numeric>>>, to: &D
 
 /// Passes zero in place of NULL.
 #[inline(always)]
-fn each(values: impl Iterator<Item = Result<Option<Numeric>>>, mut take: impl FnMut(&Numeric) -> Result<()>) -> Result<Option<NullBuffer>> {
+fn each(
+    values: impl Iterator<Item = Result<Option<Numeric>>>,
+    mut take: impl FnMut(&Numeric) -> Result<()>,
+) -> Result<Option<NullBuffer>> {
     let mut nulls = NullBufferBuilder::new(0);
     for value in values {
         let value = value?;
@@ -157,13 +195,21 @@ fn in_range<F: Copy + Into<f64>>(value: &Numeric, float: F, to: &DataType) -> Re
 /// The assignment cast between two number types, by way of `numeric`.
 pub fn cast(values: &dyn Array, to: &DataType) -> Result<ArrayRef> {
     if values.data_type().is_floating() {
-        let digits = if *values.data_type() == DataType::Float64 { f64::DIGITS } else { f32::DIGITS };
+        let digits =
+            if *values.data_type() == DataType::Float64 { f64::DIGITS } else { f32::DIGITS };
         let doubles = arrow::compute::cast(values, &DataType::Float64)?;
-        let number = |value: Option<f64>| value.map(|value| Numeric::from_float(value, digits as usize)).transpose();
+        let number = |value: Option<f64>| {
+            value.map(|value| Numeric::from_float(value, digits as usize)).transpose()
+        };
         return collect(doubles.as_primitive::<Float64Type>().iter().map(number), to);
     }
     let (reader, nulls) = (NumericReader::new(values)?, values.logical_nulls());
-    collect((0..values.len()).map(|row| Ok(nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)).then(|| reader.get(row)))), to)
+    collect(
+        (0..values.len()).map(|row| {
+            Ok(nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)).then(|| reader.get(row)))
+        }),
+        to,
+    )
 }
 
 /// A column without the long numbers and JSON texts of other rows. Slices and selections keep those, and Arrow IPC would write them all.
@@ -181,5 +227,8 @@ pub fn compacted(values: &ArrayRef) -> Result<ArrayRef> {
 /// Exact numbers as doubles, in the same order. Unlike a cast, this never fails for their size.
 pub fn approximate(values: &dyn Array) -> Result<PrimitiveArray<Float64Type>> {
     let reader = NumericReader::new(values)?;
-    Ok(PrimitiveArray::new((0..values.len()).map(|row| reader.get(row).to_double()).collect(), values.nulls().cloned()))
+    Ok(PrimitiveArray::new(
+        (0..values.len()).map(|row| reader.get(row).to_double()).collect(),
+        values.nulls().cloned(),
+    ))
 }

@@ -110,7 +110,9 @@ pub fn field_overflow(precision: u16, scale: i16, is_infinite: bool) -> Error {
 }
 
 fn power_of_ten(exponent: i64) -> BigInt {
-    POWERS_OF_TEN.get(exponent as usize).map_or_else(|| BigInt::from(10).pow(exponent as u32), |power| BigInt::from(*power))
+    POWERS_OF_TEN
+        .get(exponent as usize)
+        .map_or_else(|| BigInt::from(10).pow(exponent as u32), |power| BigInt::from(*power))
 }
 
 fn digit_count(value: &BigInt) -> i64 {
@@ -161,7 +163,9 @@ impl Numeric {
 
     /// From a big-endian two's complement coefficient.
     pub fn from_unscaled(bytes: &[u8], scale: i64) -> Result<Numeric> {
-        if !(-MAX_INTEGER_DIGITS..=MAX_SCALE).contains(&scale) || bytes.len() as i64 > MAX_INTEGER_DIGITS {
+        if !(-MAX_INTEGER_DIGITS..=MAX_SCALE).contains(&scale)
+            || bytes.len() as i64 > MAX_INTEGER_DIGITS
+        {
             return Err(overflow());
         }
         Numeric::new(BigInt::from_signed_bytes_be(bytes), scale).within_limits()
@@ -197,7 +201,11 @@ impl Numeric {
     /// Digits after the point; 0 unless it is finite.
     #[inline]
     pub fn scale(&self) -> i64 {
-        if let Numeric::Small(_, scale) | Numeric::Big(_, scale) = self { i64::from(*scale) } else { 0 }
+        if let Numeric::Small(_, scale) | Numeric::Big(_, scale) = self {
+            i64::from(*scale)
+        } else {
+            0
+        }
     }
 
     fn coefficient(&self) -> BigInt {
@@ -216,7 +224,9 @@ impl Numeric {
     /// The smallest power of ten above the magnitude, if that is not zero: 3 for 123.4, -1 for 0.05.
     pub fn exponent(&self) -> i64 {
         match self {
-            Numeric::Small(coefficient, _) if *coefficient != 0 => i64::from(coefficient.unsigned_abs().ilog10()) + 1 - self.scale(),
+            Numeric::Small(coefficient, _) if *coefficient != 0 => {
+                i64::from(coefficient.unsigned_abs().ilog10()) + 1 - self.scale()
+            }
             Numeric::Big(coefficient, _) => digit_count(coefficient) - self.scale(),
             _ => 0,
         }
@@ -233,7 +243,12 @@ impl Numeric {
                 Numeric::Small(coefficient, scale)
             }
             Numeric::Big(coefficient, _) => {
-                let zeros = coefficient.magnitude().to_radix_le(10).iter().take_while(|digit| **digit == 0).count() as i64;
+                let zeros = coefficient
+                    .magnitude()
+                    .to_radix_le(10)
+                    .iter()
+                    .take_while(|digit| **digit == 0)
+                    .count() as i64;
                 self.rescaled((self.scale() - zeros).max(0), Rounding::TowardZero)
             }
             special => special.clone(),
@@ -242,22 +257,37 @@ impl Numeric {
 
     /// The SQL order, in which NaN is the greatest value.
     pub fn compare(&self, other: &Numeric) -> Ordering {
-        let rank = |value: &Numeric| if value.is_finite() { 0 } else { value.signum() + i64::from(value.is_nan()) };
-        if self.is_finite() && other.is_finite() { self.plus(&other.negated()).signum().cmp(&0) } else { rank(self).cmp(&rank(other)) }
+        let rank = |value: &Numeric| {
+            if value.is_finite() { 0 } else { value.signum() + i64::from(value.is_nan()) }
+        };
+        if self.is_finite() && other.is_finite() {
+            self.plus(&other.negated()).signum().cmp(&0)
+        } else {
+            rank(self).cmp(&rank(other))
+        }
     }
 
     /// The value in a `numeric(precision, scale)`.
     pub fn fit(&self, precision: u16, scale: i16) -> Result<Numeric> {
         let rounded = self.rescaled(scale.into(), Rounding::HalfAwayFromZero);
-        let fits = rounded.is_finite() && rounded.exponent() <= i64::from(precision) - i64::from(scale);
-        if fits || rounded.is_zero() || rounded.is_nan() { Ok(rounded) } else { Err(field_overflow(precision, scale, !self.is_finite())) }
+        let fits =
+            rounded.is_finite() && rounded.exponent() <= i64::from(precision) - i64::from(scale);
+        if fits || rounded.is_zero() || rounded.is_nan() {
+            Ok(rounded)
+        } else {
+            Err(field_overflow(precision, scale, !self.is_finite()))
+        }
     }
 
     /// The value in a `Decimal128`.
     #[inline]
     pub fn to_decimal(&self, precision: u8, scale: i8) -> Result<i128> {
         match self.rescaled(scale.into(), Rounding::HalfAwayFromZero) {
-            Numeric::Small(coefficient, _) if scale >= 0 && coefficient.abs() < POWERS_OF_TEN[usize::from(precision)] => Ok(coefficient),
+            Numeric::Small(coefficient, _)
+                if scale >= 0 && coefficient.abs() < POWERS_OF_TEN[usize::from(precision)] =>
+            {
+                Ok(coefficient)
+            }
             Numeric::NaN => Ok(DECIMAL_NAN),
             other => Err(field_overflow(precision.into(), scale.into(), !other.is_finite())),
         }
@@ -265,7 +295,8 @@ impl Numeric {
 
     /// The nearest integer. `name` is that of its SQL type.
     pub fn to_integer<T: TryFrom<i128>>(&self, name: &str) -> Result<T> {
-        let out_of_range = || Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("{name} out of range"));
+        let out_of_range =
+            || Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("{name} out of range"));
         match self.rescaled(0, Rounding::HalfAwayFromZero) {
             Numeric::Small(value, _) => T::try_from(value).map_err(|_| out_of_range()),
             Numeric::Big(..) => Err(out_of_range()),
@@ -278,7 +309,9 @@ impl Numeric {
     pub fn to_double(&self) -> f64 {
         match *self {
             // Both operands are exact, so the quotient is correctly rounded.
-            Numeric::Small(coefficient, scale @ ..=18) if coefficient.unsigned_abs() < 1 << f64::MANTISSA_DIGITS => {
+            Numeric::Small(coefficient, scale @ ..=18)
+                if coefficient.unsigned_abs() < 1 << f64::MANTISSA_DIGITS =>
+            {
                 coefficient as i64 as f64 / POWERS_OF_TEN[scale as usize] as i64 as f64
             }
             _ => self.to_string().parse().unwrap_or(f64::NAN),

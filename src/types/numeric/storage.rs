@@ -48,7 +48,9 @@ fn inline_view(head: u128, scale: u32) -> u128 {
 fn write_limbs(value: &Numeric, class: i64, limbs: &[u64], out: &mut Vec<u8>) {
     let last = limbs.iter().rposition(|limb| *limb != 0).unwrap_or(0);
     let is_negative = value.signum() < 0;
-    out.extend_from_slice(&head(class, limbs[0], last > 0, is_negative).to_be_bytes()[16 - HEAD_BYTES..]);
+    out.extend_from_slice(
+        &head(class, limbs[0], last > 0, is_negative).to_be_bytes()[16 - HEAD_BYTES..],
+    );
     for at in 1..=last {
         out.extend((head(0, limbs[at], at < last, is_negative) as u64).to_be_bytes());
     }
@@ -65,14 +67,17 @@ impl Numeric {
             Numeric::NaN => write_limbs(self, NAN, &[0], out),
             Numeric::Infinity | Numeric::NegativeInfinity => write_limbs(self, INFINITY, &[0], out),
             Numeric::Small(coefficient, _) if digits <= 2 * LIMB_DIGITS => {
-                let padded = coefficient.unsigned_abs() * POWERS_OF_TEN[2 * LIMB_DIGITS - digits] as u128;
+                let padded =
+                    coefficient.unsigned_abs() * POWERS_OF_TEN[2 * LIMB_DIGITS - digits] as u128;
                 let limbs = [padded / u128::from(LIMB_BASE), padded % u128::from(LIMB_BASE)];
                 write_limbs(self, EXPONENT_BIAS + exponent, &limbs.map(|limb| limb as u64), out);
             }
             _ => {
                 let mut padded = self.coefficient().magnitude().to_radix_be(10);
                 padded.resize(digits.next_multiple_of(LIMB_DIGITS), 0);
-                let limbs = padded.chunks(LIMB_DIGITS).map(|limb| limb.iter().fold(0, |value, digit| value * 10 + u64::from(*digit)));
+                let limbs = padded
+                    .chunks(LIMB_DIGITS)
+                    .map(|limb| limb.iter().fold(0, |value, digit| value * 10 + u64::from(*digit)));
                 write_limbs(self, EXPONENT_BIAS + exponent, &Vec::from_iter(limbs), out);
             }
         }
@@ -80,25 +85,42 @@ impl Numeric {
 
     /// Reads stored bytes. The scale is raised to what the digits need. The empty bytes below a NULL are zero.
     pub fn decode(bytes: &[u8]) -> Numeric {
-        let Some((body, scale)) = bytes.split_last_chunk::<SCALE_BYTES>().filter(|_| bytes.len() >= INLINE_BYTES) else {
+        let Some((body, scale)) =
+            bytes.split_last_chunk::<SCALE_BYTES>().filter(|_| bytes.len() >= INLINE_BYTES)
+        else {
             return Numeric::ZERO;
         };
         let scale = u16::from_be_bytes(*scale);
-        let (class, first, is_negative) = split_head(body[..HEAD_BYTES].iter().fold(0, |head, byte| head << 8 | u128::from(*byte)));
+        let (class, first, is_negative) = split_head(
+            body[..HEAD_BYTES].iter().fold(0, |head, byte| head << 8 | u128::from(*byte)),
+        );
         let mask = if is_negative { u64::MAX } else { 0 };
-        let rest = body[HEAD_BYTES..].as_chunks().0.iter().map(|limb| (u64::from_be_bytes(*limb) ^ mask) >> 1);
+        let rest = body[HEAD_BYTES..]
+            .as_chunks()
+            .0
+            .iter()
+            .map(|limb| (u64::from_be_bytes(*limb) ^ mask) >> 1);
         let padded_scale = ((1 + rest.len()) * LIMB_DIGITS) as i64 - (class - EXPONENT_BIAS);
         let padded = match class {
             ZERO => Numeric::ZERO,
             INFINITY => Numeric::Infinity,
             NAN => Numeric::NaN,
             _ if rest.len() <= 1 && padded_scale >= 0 => Numeric::Small(
-                rest.fold(i128::from(first), |value, limb| value * i128::from(LIMB_BASE) + i128::from(limb)),
+                rest.fold(i128::from(first), |value, limb| {
+                    value * i128::from(LIMB_BASE) + i128::from(limb)
+                }),
                 padded_scale as u32,
             ),
-            _ => Numeric::new(rest.fold(BigInt::from(first), |value, limb| value * LIMB_BASE + limb), padded_scale),
+            _ => Numeric::new(
+                rest.fold(BigInt::from(first), |value, limb| value * LIMB_BASE + limb),
+                padded_scale,
+            ),
         };
-        let magnitude = if scale == 0 { padded.trimmed() } else { padded.rescaled(scale.into(), Rounding::TowardZero) };
+        let magnitude = if scale == 0 {
+            padded.trimmed()
+        } else {
+            padded.rescaled(scale.into(), Rounding::TowardZero)
+        };
         if is_negative { magnitude.negated() } else { magnitude }
     }
 }
@@ -124,12 +146,14 @@ pub(super) fn read_view(view: u128) -> Option<(i64, u32)> {
     }
     let bits = view.swap_bytes();
     let (scale, (class, limb, is_negative)) = (bits as u16, split_head(bits >> 16 & HEAD_MASK));
-    let padding = (LIMB_DIGITS as i64 + EXPONENT_BIAS).wrapping_sub(class).wrapping_sub(scale.into());
+    let padding =
+        (LIMB_DIGITS as i64 + EXPONENT_BIAS).wrapping_sub(class).wrapping_sub(scale.into());
     let padding = std::hint::select_unpredictable(class == ZERO, 0, padding);
     let (inverse, largest) = *EXACT_DIVISORS.get(padding as usize)?;
     let quotient = limb.wrapping_mul(inverse).rotate_right(padding as u32);
     let magnitude = quotient as i64;
-    (quotient <= largest).then_some((if is_negative { magnitude.wrapping_neg() } else { magnitude }, scale.into()))
+    (quotient <= largest)
+        .then_some((if is_negative { magnitude.wrapping_neg() } else { magnitude }, scale.into()))
 }
 
 /// Builds a column of [`super::NUMERIC`].
@@ -163,7 +187,11 @@ impl NumericBuilder {
         let fewest = ((u64::BITS - magnitude.leading_zeros()) as usize * 1233) >> 12;
         let digits = fewest + usize::from(magnitude >= POWERS_OF_TEN[fewest] as u64);
         let limb = magnitude.wrapping_mul(POWERS_OF_TEN[LIMB_DIGITS - digits] as u64);
-        let class = std::hint::select_unpredictable(magnitude == 0, ZERO, EXPONENT_BIAS + digits as i64 - i64::from(scale));
+        let class = std::hint::select_unpredictable(
+            magnitude == 0,
+            ZERO,
+            EXPONENT_BIAS + digits as i64 - i64::from(scale),
+        );
         self.views.push(inline_view(head(class, limb, false, coefficient < 0), scale));
     }
 
@@ -192,9 +220,14 @@ impl NumericBuilder {
 
     pub fn finish(self, nulls: Option<NullBuffer>) -> Result<ArrayRef> {
         if i32::try_from(self.long_values.len()).is_err() {
-            return Err(Error::user(SqlState::LIMIT_EXCEEDED, "the numbers of one batch are larger than 2 GiB"));
+            return Err(Error::user(
+                SqlState::LIMIT_EXCEEDED,
+                "the numbers of one batch are larger than 2 GiB",
+            ));
         }
-        let buffers = Vec::from_iter((!self.long_values.is_empty()).then(|| Buffer::from_vec(self.long_values)));
+        let buffers = Vec::from_iter(
+            (!self.long_values.is_empty()).then(|| Buffer::from_vec(self.long_values)),
+        );
         Ok(Arc::new(BinaryViewArray::try_new(self.views.into(), buffers, nulls)?))
     }
 }
@@ -205,7 +238,11 @@ pub fn canonical(values: &BinaryViewArray) -> Result<ArrayRef> {
     for (row, view) in values.views().iter().enumerate() {
         match *view as u32 as usize {
             ..=INLINE_BYTES => out.views.push(view & (u128::MAX >> (8 * SCALE_BYTES))),
-            length => out.push_bytes(|bytes| bytes.extend(values.value(row)[..length - SCALE_BYTES].iter().chain(&[0; SCALE_BYTES]))),
+            length => out.push_bytes(|bytes| {
+                bytes.extend(
+                    values.value(row)[..length - SCALE_BYTES].iter().chain(&[0; SCALE_BYTES]),
+                )
+            }),
         }
     }
     out.finish(values.nulls().cloned())

@@ -20,7 +20,8 @@ impl NumericSum {
     /// Like [`NumericSum::add`], for a row of a column.
     #[inline(always)]
     pub fn add_row(&mut self, values: &super::NumericReader, row: usize, weight: i64) {
-        if let ([(class, count @ 1..)], Numeric::Small(_, scale), 1) = (&mut self.counts[..], &self.finite, weight)
+        if let ([(class, count @ 1..)], Numeric::Small(_, scale), 1) =
+            (&mut self.counts[..], &self.finite, weight)
             && u32::from(*class) == *scale
             && values.add_narrow(row, &mut self.finite)
         {
@@ -87,7 +88,8 @@ impl NumericSum {
             out.extend(count.to_le_bytes());
         }
         // A retracted value may have left a large scale behind.
-        let is_padded = self.counts.last().is_none_or(|(scale, _)| i64::from(*scale) < self.finite.scale());
+        let is_padded =
+            self.counts.last().is_none_or(|(scale, _)| i64::from(*scale) < self.finite.scale());
         if is_padded { self.finite.trimmed().encode(out) } else { self.finite.encode(out) }
     }
 
@@ -96,7 +98,8 @@ impl NumericSum {
         const ENTRY_BYTES: usize = 10;
         let Some((entries, rest)) = bytes.split_first_chunk() else { return Ok(()) };
         let parts = rest.split_at_checked(usize::from(u16::from_le_bytes(*entries)) * ENTRY_BYTES);
-        let (entries, finite) = parts.ok_or_else(|| Error::corruption("the state of a sum is truncated"))?;
+        let (entries, finite) =
+            parts.ok_or_else(|| Error::corruption("the state of a sum is truncated"))?;
         for [low, high, count @ ..] in entries.as_chunks::<ENTRY_BYTES>().0 {
             self.count(u16::from_le_bytes([*low, *high]), i64::from_le_bytes(*count));
         }

@@ -11,9 +11,13 @@ fn number(text: &str) -> Numeric {
 
 fn samples() -> Vec<Numeric> {
     let mut rng = StdRng::seed_from_u64(61);
-    let mut all = Vec::from(["NaN", "inf", "-inf", "0", "0.00", "1e-16383", "-1e-16383", "9e2000"].map(number));
+    let mut all = Vec::from(
+        ["NaN", "inf", "-inf", "0", "0.00", "1e-16383", "-1e-16383", "9e2000"].map(number),
+    );
     for _ in 0..3000 {
-        let digits: String = (0..rng.random_range(1..60)).map(|_| ['0', '0', '0', '1', '9'][rng.random_range(0..5)]).collect();
+        let digits: String = (0..rng.random_range(1..60))
+            .map(|_| ['0', '0', '0', '1', '9'][rng.random_range(0..5)])
+            .collect();
         let value = number(&format!("{digits}e{}", rng.random_range(-60..5)));
         all.extend([value.negated(), value.trimmed(), value]);
     }
@@ -31,7 +35,10 @@ fn stored_bytes_read_back_and_sort_by_value() {
         let mut bytes = Vec::new();
         value.encode(&mut bytes);
         assert_eq!(column.value(row), bytes);
-        assert_eq!([&Numeric::at(column, row), &Numeric::decode(&bytes), &number(&value.to_string())], [value; 3]);
+        assert_eq!(
+            [&Numeric::at(column, row), &Numeric::decode(&bytes), &number(&value.to_string())],
+            [value; 3]
+        );
         assert_eq!(Numeric::at(keys, row), value.trimmed());
         let before = row.saturating_sub(1);
         assert!(column.value(before) <= column.value(row));

@@ -3,7 +3,9 @@
 use super::Numeric::{self, Infinity, NaN, NegativeInfinity, Small};
 use super::Rounding::{HalfAwayFromZero, TowardZero};
 use super::arithmetic::{division_by_zero, infinity, result_scale};
-use super::{MAX_INTEGER_DIGITS, MAX_PRECISION, SIGNIFICANT_DIGITS, digit_count, overflow, power_of_ten};
+use super::{
+    MAX_INTEGER_DIGITS, MAX_PRECISION, SIGNIFICANT_DIGITS, digit_count, overflow, power_of_ten,
+};
 use crate::{Error, Result, SqlState};
 use num_bigint::{BigInt, Sign};
 use std::f64::consts::{LN_10, LOG10_E};
@@ -58,7 +60,9 @@ impl FixedPoint {
     fn ln(self, value: &Numeric) -> BigInt {
         let (above, below) = (value.coefficient(), power_of_ten(value.scale()));
         let doublings = above.bits() as i64 - below.bits() as i64;
-        let rest = self.ln_near_one((above << (self.bits as i64 + (-doublings).max(0))) / (below << doublings.max(0)));
+        let rest = self.ln_near_one(
+            (above << (self.bits as i64 + (-doublings).max(0))) / (below << doublings.max(0)),
+        );
         if doublings == 0 { rest } else { rest + self.ln_near_one(self.one() * 2) * doublings }
     }
 
@@ -87,7 +91,9 @@ fn exp_weight(argument: f64) -> i64 {
 impl Numeric {
     pub fn sqrt(&self) -> Result<Numeric> {
         match self {
-            _ if self.signum() < 0 => Err(invalid_power("cannot take square root of a negative number")),
+            _ if self.signum() < 0 => {
+                Err(invalid_power("cannot take square root of a negative number"))
+            }
             NaN | Infinity => Ok(self.clone()),
             _ => Ok(self.root_at(result_scale(2 * self.leading_groups(1).0 + 1, &[self]))),
         }
@@ -95,7 +101,8 @@ impl Numeric {
 
     /// The square root of a finite number that is not negative.
     pub fn root_at(&self, scale: i64) -> Numeric {
-        Numeric::new(self.rescaled(2 * (scale + 1), TowardZero).coefficient().sqrt(), scale + 1).rescaled(scale, HalfAwayFromZero)
+        Numeric::new(self.rescaled(2 * (scale + 1), TowardZero).coefficient().sqrt(), scale + 1)
+            .rescaled(scale, HalfAwayFromZero)
     }
 
     pub fn exp(&self) -> Result<Numeric> {
@@ -111,7 +118,8 @@ impl Numeric {
                 // Near zero, results lie close to ties. PostgreSQL decides those on 8 further digits.
                 let digits = if estimate.abs() <= 0.01 { scale + 8 } else { scale };
                 let point = FixedPoint::for_digits(digits + weight.max(0));
-                let value = point.exp(&((self.coefficient() << point.bits) / power_of_ten(self.scale())));
+                let value =
+                    point.exp(&((self.coefficient() << point.bits) / power_of_ten(self.scale())));
                 Ok(point.rounded(&value, digits).rescaled(scale, HalfAwayFromZero))
             }
         }
@@ -147,7 +155,11 @@ impl Numeric {
 
     pub fn ln(&self) -> Result<Numeric> {
         self.check_logarithm()?;
-        Ok(if self.is_finite() { self.ln_at(result_scale(self.ln_weight(), &[self])) } else { self.clone() })
+        Ok(if self.is_finite() {
+            self.ln_at(result_scale(self.ln_weight(), &[self]))
+        } else {
+            self.clone()
+        })
     }
 
     pub fn log(&self, base: &Numeric) -> Result<Numeric> {
@@ -163,34 +175,50 @@ impl Numeric {
             _ => {
                 let scale = result_scale(self.ln_weight() - base.ln_weight(), &[self, base]);
                 let point = FixedPoint::for_digits(scale - 2 * base.ln_weight().min(0));
-                Ok(Numeric::new(HalfAwayFromZero.divide(&(point.ln(self) * power_of_ten(scale)), &point.ln(base)), scale))
+                Ok(Numeric::new(
+                    HalfAwayFromZero
+                        .divide(&(point.ln(self) * power_of_ten(scale)), &point.ln(base)),
+                    scale,
+                ))
             }
         }
     }
 
     pub fn power(&self, exponent: &Numeric) -> Result<Numeric> {
         if self.is_nan() || exponent.is_nan() {
-            return Ok(if exponent.is_zero() || self.compare(&Numeric::ONE).is_eq() { Numeric::ONE } else { NaN });
+            return Ok(if exponent.is_zero() || self.compare(&Numeric::ONE).is_eq() {
+                Numeric::ONE
+            } else {
+                NaN
+            });
         }
         let trimmed = exponent.trimmed();
         if self.is_zero() && exponent.signum() < 0 {
             return Err(invalid_power("zero raised to a negative power is undefined"));
         }
         if self.signum() < 0 && trimmed.scale() > 0 {
-            return Err(invalid_power("a negative number raised to a non-integer power yields a complex result"));
+            return Err(invalid_power(
+                "a negative number raised to a non-integer power yields a complex result",
+            ));
         }
         let base = self.abs();
         let magnitude = match trimmed {
-            _ if !base.is_finite() || !exponent.is_finite() => match base.compare(&Numeric::ONE) as i64 * exponent.signum() {
-                0 => Numeric::ONE,
-                ..0 => Numeric::ZERO,
-                sign => infinity(sign),
-            },
+            _ if !base.is_finite() || !exponent.is_finite() => {
+                match base.compare(&Numeric::ONE) as i64 * exponent.signum() {
+                    0 => Numeric::ONE,
+                    ..0 => Numeric::ZERO,
+                    sign => infinity(sign),
+                }
+            }
             Small(count, 0) if i32::try_from(count).is_ok() => base.integer_power(count as i64)?,
             _ if base.is_zero() => Small(0, SIGNIFICANT_DIGITS as u32),
             _ => base.real_power(exponent)?,
         };
-        Ok(if self.signum() < 0 && trimmed.coefficient().bit(0) { magnitude.negated() } else { magnitude })
+        Ok(if self.signum() < 0 && trimmed.coefficient().bit(0) {
+            magnitude.negated()
+        } else {
+            magnitude
+        })
     }
 
     /// Squares and multiplies, and keeps only the digits that can reach the result.
@@ -213,12 +241,17 @@ impl Numeric {
             (product / power_of_ten(dropped), left.1 + right.1 - dropped)
         };
         let base = (self.coefficient(), self.scale());
-        let (coefficient, own_scale) = (0..exponent.abs().ilog2()).rev().fold(base.clone(), |power, bit| {
-            let square = multiply(&power, &power);
-            if exponent.abs() >> bit & 1 == 1 { multiply(&square, &base) } else { square }
-        });
+        let (coefficient, own_scale) =
+            (0..exponent.abs().ilog2()).rev().fold(base.clone(), |power, bit| {
+                let square = multiply(&power, &power);
+                if exponent.abs() >> bit & 1 == 1 { multiply(&square, &base) } else { square }
+            });
         let power = Numeric::new(coefficient, own_scale);
-        if exponent < 0 { Numeric::ONE.quotient(&power, scale, HalfAwayFromZero) } else { power.round(scale, HalfAwayFromZero) }
+        if exponent < 0 {
+            Numeric::ONE.quotient(&power, scale, HalfAwayFromZero)
+        } else {
+            power.round(scale, HalfAwayFromZero)
+        }
     }
 
     fn real_power(&self, exponent: &Numeric) -> Result<Numeric> {
@@ -227,13 +260,24 @@ impl Numeric {
         }
         // The scale follows from an estimate of eight digits, which decides it where the result is a power of ten.
         let rough_scale = (8 - self.ln_weight()).max(0);
-        let estimate = self.ln_at(rough_scale).times(exponent).rescaled(rough_scale, HalfAwayFromZero).to_double();
+        let estimate = self
+            .ln_at(rough_scale)
+            .times(exponent)
+            .rescaled(rough_scale, HalfAwayFromZero)
+            .to_double();
         if estimate.abs() >= MAX_EXP_ARGUMENT {
-            return if estimate > 0.0 { Err(overflow()) } else { Ok(Small(0, MAX_PRECISION as u32)) };
+            return if estimate > 0.0 {
+                Err(overflow())
+            } else {
+                Ok(Small(0, MAX_PRECISION as u32))
+            };
         }
         let weight = exp_weight(estimate);
         let scale = result_scale(weight, &[self, exponent]);
         let point = FixedPoint::for_digits(scale + weight.max(0) + exponent.exponent().max(0));
-        Ok(point.rounded(&point.exp(&(point.ln(self) * exponent.coefficient() / power_of_ten(exponent.scale()))), scale))
+        Ok(point.rounded(
+            &point.exp(&(point.ln(self) * exponent.coefficient() / power_of_ten(exponent.scale()))),
+            scale,
+        ))
     }
 }

@@ -1,7 +1,10 @@
 //! A SQL type with its modifiers. Its methods match all variants, so that the compiler finds what a new type needs.
 
 use super::pg_types::*;
-use super::{JSON, JSONB, LEGACY_NUMERIC, NUMERIC, TIMETZ, UUID, parse_name, split_arguments, timestamp, timestamptz};
+use super::{
+    JSON, JSONB, LEGACY_NUMERIC, NUMERIC, TIMETZ, UUID, parse_name, split_arguments, timestamp,
+    timestamptz,
+};
 use crate::network::{CIDR, CIDR_BYTES, INET, INET_BYTES};
 use crate::text_search::TextSearchType;
 use crate::{Error, ObjectId, Result, map, range, vector};
@@ -113,17 +116,25 @@ impl SqlType {
             T::Interval(_) | T::Duration(_) => S::Interval(None),
             _ if vector::is_halfvec(data_type) => S::HalfVector(None),
             _ if vector::is_vector(data_type) => S::Vector(None),
-            T::List(of) | T::LargeList(of) | T::ListView(of) | T::LargeListView(of) | T::FixedSizeList(of, _) => {
-                match map::parts(data_type) {
-                    Some(parts) => S::Map(Box::new(parts.map(S::of))),
-                    None => S::of(of.data_type()).array(),
-                }
-            }
+            T::List(of)
+            | T::LargeList(of)
+            | T::ListView(of)
+            | T::LargeListView(of)
+            | T::FixedSizeList(of, _) => match map::parts(data_type) {
+                Some(parts) => S::Map(Box::new(parts.map(S::of))),
+                None => S::of(of.data_type()).array(),
+            },
             T::Struct(fields) => match (range::element(data_type), TextSearchType::of(data_type)) {
                 (Some(element), _) => S::Range(Box::new(S::of(element))),
                 (_, Some(TextSearchType::Vector)) => S::TsVector,
                 (_, Some(TextSearchType::Query)) => S::TsQuery,
-                (None, None) => S::Composite(None, fields.iter().map(|field| (field.name().clone(), S::of(field.data_type()))).collect()),
+                (None, None) => S::Composite(
+                    None,
+                    fields
+                        .iter()
+                        .map(|field| (field.name().clone(), S::of(field.data_type())))
+                        .collect(),
+                ),
             },
             T::Dictionary(_, value) => S::of(value),
             T::RunEndEncoded(_, value) => S::of(value.data_type()),
@@ -171,7 +182,8 @@ impl SqlType {
             S::Json => JSON,
             S::Jsonb => JSONB,
             S::TimeTz(_) => TIMETZ,
-            S::Range(element) => range::of(&element.storage()?).ok_or_else(|| Error::internal(format!("a range of {element}")))?,
+            S::Range(element) => range::of(&element.storage()?)
+                .ok_or_else(|| Error::internal(format!("a range of {element}")))?,
             S::TsVector => TextSearchType::Vector.data_type(),
             S::TsQuery => TextSearchType::Query.data_type(),
             S::Uuid => UUID,
@@ -181,14 +193,19 @@ impl SqlType {
             S::Time(_) => DataType::Time64(TimeUnit::Microsecond),
             S::Timestamp(_) => timestamp(),
             S::Timestamptz(_) => timestamptz(),
-            S::Interval(_) | S::QualifiedInterval(..) => DataType::Interval(IntervalUnit::MonthDayNano),
+            S::Interval(_) | S::QualifiedInterval(..) => {
+                DataType::Interval(IntervalUnit::MonthDayNano)
+            }
             S::Vector(_) => vector::data_type(),
             S::HalfVector(_) => vector::VectorType::Half.data_type(),
             S::Array(element) => DataType::new_list(element.storage()?, true),
             S::Map(parts) => map::of(parts[0].storage()?, parts[1].storage()?)?,
-            S::Composite(_, fields) => {
-                DataType::Struct(fields.iter().map(|(name, of)| Ok(Field::new(name, of.storage()?, true))).collect::<Result<_>>()?)
-            }
+            S::Composite(_, fields) => DataType::Struct(
+                fields
+                    .iter()
+                    .map(|(name, of)| Ok(Field::new(name, of.storage()?, true)))
+                    .collect::<Result<_>>()?,
+            ),
         })
     }
 
@@ -256,13 +273,21 @@ impl SqlType {
     /// `pg_attribute.atttypmod`; -1 if it has none.
     pub fn modifier(&self) -> i32 {
         match self {
-            S::Numeric(digits) => {
-                digits.map_or(-1, |(precision, scale)| (i32::from(precision) << 16 | i32::from(scale) & 0x7ff) + HEADER_BYTES)
+            S::Numeric(digits) => digits.map_or(-1, |(precision, scale)| {
+                (i32::from(precision) << 16 | i32::from(scale) & 0x7ff) + HEADER_BYTES
+            }),
+            S::Varchar(chars) | S::Char(chars) => {
+                chars.map_or(-1, |chars| chars as i32 + HEADER_BYTES)
             }
-            S::Varchar(chars) | S::Char(chars) => chars.map_or(-1, |chars| chars as i32 + HEADER_BYTES),
-            S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) => digits.map_or(-1, i32::from),
-            S::Interval(digits) => digits.map_or(-1, |digits| ALL_INTERVAL_FIELDS | i32::from(digits)),
-            S::QualifiedInterval(fields, digits) => i32::from(fields.0) << 16 | digits.map_or(0xffff, i32::from),
+            S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) => {
+                digits.map_or(-1, i32::from)
+            }
+            S::Interval(digits) => {
+                digits.map_or(-1, |digits| ALL_INTERVAL_FIELDS | i32::from(digits))
+            }
+            S::QualifiedInterval(fields, digits) => {
+                i32::from(fields.0) << 16 | digits.map_or(0xffff, i32::from)
+            }
             S::Vector(dimensions) | S::HalfVector(dimensions) => dimensions.map_or(-1, i32::from),
             S::Array(element) => element.modifier(),
             S::Unknown
@@ -278,7 +303,16 @@ impl SqlType {
             | S::TsVector
             | S::TsQuery
             | S::Range(_) => -1,
-            S::Json | S::Jsonb | S::Uuid | S::Inet | S::Cidr | S::Date | S::Map(_) | S::Enum(_) | S::Composite(..) | S::InternalChar => -1,
+            S::Json
+            | S::Jsonb
+            | S::Uuid
+            | S::Inet
+            | S::Cidr
+            | S::Date
+            | S::Map(_)
+            | S::Enum(_)
+            | S::Composite(..)
+            | S::InternalChar => -1,
         }
     }
 
@@ -297,7 +331,11 @@ impl SqlType {
         match &mut self {
             S::Numeric(digits) => *digits = None,
             S::Varchar(chars) | S::Char(chars) => *chars = None,
-            S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) | S::Interval(digits) => *digits = None,
+            S::Time(digits)
+            | S::TimeTz(digits)
+            | S::Timestamp(digits)
+            | S::Timestamptz(digits)
+            | S::Interval(digits) => *digits = None,
             S::QualifiedInterval(..) => return S::Interval(None),
             S::Vector(dimensions) | S::HalfVector(dimensions) => *dimensions = None,
             S::Array(element) => **element = element.clone().unmodified(),
@@ -314,7 +352,16 @@ impl SqlType {
             | S::TsVector
             | S::TsQuery
             | S::Range(_) => {}
-            S::Json | S::Jsonb | S::Uuid | S::Inet | S::Cidr | S::Date | S::Map(_) | S::Enum(_) | S::Composite(..) | S::InternalChar => {}
+            S::Json
+            | S::Jsonb
+            | S::Uuid
+            | S::Inet
+            | S::Cidr
+            | S::Date
+            | S::Map(_)
+            | S::Enum(_)
+            | S::Composite(..)
+            | S::InternalChar => {}
         }
         self
     }
@@ -336,9 +383,17 @@ impl fmt::Display for SqlType {
             S::InternalChar => f.write_str("\"char\""),
             S::Real => f.write_str("real"),
             S::Double => f.write_str("double precision"),
-            S::Oid | S::Numeric(None) | S::Text | S::Char(None) | S::Bytea | S::Json | S::Jsonb | S::Uuid | S::Inet | S::Cidr | S::Date => {
-                f.write_str(self.pg_type().name)
-            }
+            S::Oid
+            | S::Numeric(None)
+            | S::Text
+            | S::Char(None)
+            | S::Bytea
+            | S::Json
+            | S::Jsonb
+            | S::Uuid
+            | S::Inet
+            | S::Cidr
+            | S::Date => f.write_str(self.pg_type().name),
             S::Numeric(Some((precision, scale))) => write!(f, "numeric({precision},{scale})"),
             S::Varchar(chars) => write!(f, "character varying{}", bracketed(*chars)),
             S::Char(Some(chars)) => write!(f, "character({chars})"),
@@ -348,13 +403,25 @@ impl fmt::Display for SqlType {
             S::Timestamp(digits) => write!(f, "timestamp{} without time zone", bracketed(*digits)),
             S::Timestamptz(digits) => write!(f, "timestamp{} with time zone", bracketed(*digits)),
             S::Interval(digits) => write!(f, "interval{}", bracketed(*digits)),
-            S::QualifiedInterval(fields, digits) => write!(f, "interval {}{}", fields.name(), bracketed(*digits)),
-            S::Vector(dimensions) | S::HalfVector(dimensions) => write!(f, "{}{}", self.pg_type().name, bracketed(*dimensions)),
+            S::QualifiedInterval(fields, digits) => {
+                write!(f, "interval {}{}", fields.name(), bracketed(*digits))
+            }
+            S::Vector(dimensions) | S::HalfVector(dimensions) => {
+                write!(f, "{}{}", self.pg_type().name, bracketed(*dimensions))
+            }
             S::Array(element) => write!(f, "{}[]", element.element()),
             S::Map(parts) => write!(f, "map({}, {})", parts[0], parts[1]),
             S::Enum(of) | S::Composite(Some(of), _) => f.write_str(&of.name),
             S::Composite(None, fields) => {
-                write!(f, "struct<{}>", fields.iter().map(|(name, of)| format!("{name} {of}")).collect::<Vec<_>>().join(", "))
+                write!(
+                    f,
+                    "struct<{}>",
+                    fields
+                        .iter()
+                        .map(|(name, of)| format!("{name} {of}"))
+                        .collect::<Vec<_>>()
+                        .join(", ")
+                )
             }
         }
     }

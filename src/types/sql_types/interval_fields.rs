@@ -37,7 +37,10 @@ pub struct IntervalFields(pub u16);
 
 impl IntervalFields {
     pub fn named(name: &str) -> Option<Self> {
-        NAMES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, bits)| IntervalFields(*bits))
+        NAMES
+            .iter()
+            .find(|(known, _)| known.eq_ignore_ascii_case(name))
+            .map(|(_, bits)| IntervalFields(*bits))
     }
 
     /// Empty for the bits of all fields.
@@ -49,12 +52,23 @@ impl IntervalFields {
     pub fn truncate(self, values: &ArrayRef) -> Result<ArrayRef> {
         let one = |IntervalMonthDayNano { months, days, nanoseconds }| match self.0 {
             SECOND.. => IntervalMonthDayNano::new(months, days, nanoseconds),
-            MINUTE.. => IntervalMonthDayNano::new(months, days, nanoseconds - nanoseconds % MINUTE_NANOS),
-            HOUR.. => IntervalMonthDayNano::new(months, days, nanoseconds - nanoseconds % (60 * MINUTE_NANOS)),
+            MINUTE.. => {
+                IntervalMonthDayNano::new(months, days, nanoseconds - nanoseconds % MINUTE_NANOS)
+            }
+            HOUR.. => IntervalMonthDayNano::new(
+                months,
+                days,
+                nanoseconds - nanoseconds % (60 * MINUTE_NANOS),
+            ),
             DAY => IntervalMonthDayNano::new(months, days, 0),
             YEAR => IntervalMonthDayNano::new(months - months % 12, 0, 0),
             _ => IntervalMonthDayNano::new(months, 0, 0),
         };
-        map_leaves(values, &|leaf| Ok(Arc::new(leaf.as_primitive::<IntervalMonthDayNanoType>().unary::<_, IntervalMonthDayNanoType>(one))))
+        map_leaves(values, &|leaf| {
+            Ok(Arc::new(
+                leaf.as_primitive::<IntervalMonthDayNanoType>()
+                    .unary::<_, IntervalMonthDayNanoType>(one),
+            ))
+        })
     }
 }

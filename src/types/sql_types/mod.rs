@@ -84,7 +84,12 @@ pub fn sql_name(data_type: &DataType) -> String {
 pub fn short_name(data_type: &DataType) -> String {
     use DataType as T;
     match data_type {
-        _ if map::parts(data_type).is_some() || is_vector(data_type) || is_scalar_struct(data_type) => sql_name(data_type),
+        _ if map::parts(data_type).is_some()
+            || is_vector(data_type)
+            || is_scalar_struct(data_type) =>
+        {
+            sql_name(data_type)
+        }
         &TIMETZ => "timetz".into(),
         T::Boolean => "bool".into(),
         T::Int8 => "int1".into(),
@@ -101,12 +106,19 @@ pub fn short_name(data_type: &DataType) -> String {
         T::Time32(unit) | T::Time64(unit) => format!("time{}", precision(unit)),
         T::Timestamp(unit, None) => format!("timestamp{}", precision(unit)),
         T::Timestamp(unit, Some(_)) => format!("timestamptz{}", precision(unit)),
-        T::List(f) | T::LargeList(f) | T::ListView(f) | T::LargeListView(f) | T::FixedSizeList(f, _) => match f.data_type() {
+        T::List(f)
+        | T::LargeList(f)
+        | T::ListView(f)
+        | T::LargeListView(f)
+        | T::FixedSizeList(f, _) => match f.data_type() {
             nested if is_list(nested) => format!("{}[]", short_name(nested)),
             element => format!("{}[]", short_name(element)),
         },
         T::Struct(fields) => {
-            let fields: Vec<String> = fields.iter().map(|f| format!("{}:{}", f.name(), short_name(f.data_type()))).collect();
+            let fields: Vec<String> = fields
+                .iter()
+                .map(|f| format!("{}:{}", f.name(), short_name(f.data_type())))
+                .collect();
             format!("struct<{}>", fields.join(","))
         }
         T::Dictionary(_, value) => short_name(value),
@@ -116,8 +128,10 @@ pub fn short_name(data_type: &DataType) -> String {
 
 fn is_list(data_type: &DataType) -> bool {
     use DataType as T;
-    matches!(data_type, T::List(_) | T::LargeList(_) | T::ListView(_) | T::LargeListView(_) | T::FixedSizeList(..))
-        && map::parts(data_type).is_none()
+    matches!(
+        data_type,
+        T::List(_) | T::LargeList(_) | T::ListView(_) | T::LargeListView(_) | T::FixedSizeList(..)
+    ) && map::parts(data_type).is_none()
         && !is_vector(data_type)
 }
 
@@ -172,13 +186,14 @@ pub fn parse_name(name: &str) -> Option<DataType> {
             [] => Some(NUMERIC),
             [p @ 1..=38] => Some(DataType::Decimal128(p as u8, 0)),
             [p @ 1..=38, s] if (0..=p).contains(&s) => Some(DataType::Decimal128(p as u8, s as i8)),
-            [p @ 39..=76, s] if (0..=p).contains(&s) => Some(DataType::Decimal256(p as u8, s as i8)),
+            [p @ 39..=76, s] if (0..=p).contains(&s) => {
+                Some(DataType::Decimal256(p as u8, s as i8))
+            }
             [1..=1000] | [1..=1000, -1000..=1000] => Some(NUMERIC),
             _ => None,
         },
-        "text" | "string" | "varchar" | "character varying" | "bpchar" | "char" | "character" | "name" => {
-            (arguments.len() <= 1).then_some(DataType::Utf8)
-        }
+        "text" | "string" | "varchar" | "character varying" | "bpchar" | "char" | "character"
+        | "name" => (arguments.len() <= 1).then_some(DataType::Utf8),
         "json" => plain(JSON),
         "jsonb" => plain(JSONB),
         "timetz" | "time with time zone" => unit(&arguments).map(|_| TIMETZ),
@@ -201,8 +216,12 @@ pub fn parse_name(name: &str) -> Option<DataType> {
             unit @ (TimeUnit::Second | TimeUnit::Millisecond) => Some(DataType::Time32(unit)),
             unit => Some(DataType::Time64(unit)),
         },
-        "timestamp" | "timestamp without time zone" => Some(DataType::Timestamp(unit(&arguments)?, None)),
-        "timestamptz" | "timestamp with time zone" => Some(DataType::Timestamp(unit(&arguments)?, Some("UTC".into()))),
+        "timestamp" | "timestamp without time zone" => {
+            Some(DataType::Timestamp(unit(&arguments)?, None))
+        }
+        "timestamptz" | "timestamp with time zone" => {
+            Some(DataType::Timestamp(unit(&arguments)?, Some("UTC".into())))
+        }
         "interval" => plain(DataType::Interval(IntervalUnit::MonthDayNano)),
         "unknown" => plain(DataType::Null),
         _ => None,
@@ -248,7 +267,9 @@ pub fn digits(of: &DataType) -> Option<(i8, i8)> {
         DataType::Int16 => Some((5, 0)),
         DataType::Int32 => Some((10, 0)),
         DataType::Int64 => Some((19, 0)),
-        DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale) => Some((*precision as i8 - scale, *scale)),
+        DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale) => {
+            Some((*precision as i8 - scale, *scale))
+        }
         _ => None,
     }
 }
@@ -258,13 +279,15 @@ pub fn holds(wide: &DataType, narrow: &DataType) -> bool {
     use DataType as T;
     match (wide, narrow) {
         _ if wide == narrow => true,
-        (T::Utf8, _) | (T::Float64, T::Float32 | T::Int16 | T::Int32) | (T::Timestamp(..), T::Date32) => true,
+        (T::Utf8, _)
+        | (T::Float64, T::Float32 | T::Int16 | T::Int32)
+        | (T::Timestamp(..), T::Date32) => true,
         (&NUMERIC, _) => digits(narrow).is_some(),
         (&JSON, &JSONB) => true,
         (T::List(wide), T::List(narrow)) => holds(wide.data_type(), narrow.data_type()),
-        _ => {
-            digits(wide).zip(digits(narrow)).is_some_and(|(own, other)| own.0 >= other.0 + i8::from(wide.is_integer()) && own.1 >= other.1)
-        }
+        _ => digits(wide).zip(digits(narrow)).is_some_and(|(own, other)| {
+            own.0 >= other.0 + i8::from(wide.is_integer()) && own.1 >= other.1
+        }),
     }
 }
 
@@ -343,9 +366,21 @@ mod tests {
             ("int[][]", "integer[]"),
             ("float(10)", "real"),
         ] {
-            assert_eq!(sql_name(&parse_name(spelling).unwrap_or_else(|| panic!("{spelling}"))), name);
+            assert_eq!(
+                sql_name(&parse_name(spelling).unwrap_or_else(|| panic!("{spelling}"))),
+                name
+            );
         }
-        for wrong in ["", "integr", "int(3)", "numeric(0)", "numeric(5,1001)", "numeric(", "struct<a>", "timestamp(x)"] {
+        for wrong in [
+            "",
+            "integr",
+            "int(3)",
+            "numeric(0)",
+            "numeric(5,1001)",
+            "numeric(",
+            "struct<a>",
+            "timestamp(x)",
+        ] {
             assert_eq!(parse_name(wrong), None, "{wrong}");
         }
     }
@@ -353,9 +388,15 @@ mod tests {
     #[test]
     fn numbers_are_those_of_postgres() {
         let list = parse_name("int8[]").unwrap();
-        assert_eq!((oid(&DataType::Int64), oid(&list), SqlType::of(&list).length()), (20, 1016, -1));
+        assert_eq!(
+            (oid(&DataType::Int64), oid(&list), SqlType::of(&list).length()),
+            (20, 1016, -1)
+        );
         assert_eq!(from_oid(1016), Some(list));
-        assert_eq!((from_oid(0), from_oid(705), from_oid(1043)), (None, None, Some(DataType::Utf8)));
+        assert_eq!(
+            (from_oid(0), from_oid(705), from_oid(1043)),
+            (None, None, Some(DataType::Utf8))
+        );
         assert_eq!(SqlType::of(&DataType::Decimal128(10, 2)).modifier(), 655_366);
     }
 }

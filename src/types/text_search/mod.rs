@@ -6,7 +6,9 @@ mod vector;
 
 pub use query::{MAX_DISTANCE, QueryBuilder, QueryItem, QueryOperand, TsQuery};
 pub use syntax::{check_lexeme, parse_query, parse_vector};
-pub use vector::{Lexeme, LexemeMap, LexemePosition, MAX_LEXEME_BYTES, MAX_POSITION, MAX_POSITIONS, TsVector};
+pub use vector::{
+    Lexeme, LexemeMap, LexemePosition, MAX_LEXEME_BYTES, MAX_POSITION, MAX_POSITIONS, TsVector,
+};
 
 use crate::Result;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StructArray};
@@ -23,7 +25,9 @@ impl TextSearchType {
     pub fn of(data_type: &DataType) -> Option<Self> {
         let DataType::Struct(fields) = data_type else { return None };
         let [field] = &fields[..] else { return None };
-        [Self::Vector, Self::Query].into_iter().find(|of| of.field_name() == field.name() && *field.data_type() == DataType::Binary)
+        [Self::Vector, Self::Query]
+            .into_iter()
+            .find(|of| of.field_name() == field.name() && *field.data_type() == DataType::Binary)
     }
 
     fn field_name(self) -> &'static str {
@@ -51,7 +55,8 @@ impl TextSearchType {
     pub fn parse(self, text: &str) -> Result<Vec<u8>> {
         match self {
             Self::Vector => parse_vector(text)?.encode(),
-            Self::Query => parse_query(text, &mut |operand, query| query.push_operand(operand)).map(|query| query.encode()),
+            Self::Query => parse_query(text, &mut |operand, query| query.push_operand(operand))
+                .map(|query| query.encode()),
         }
     }
 

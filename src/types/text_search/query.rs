@@ -75,11 +75,16 @@ impl TsQuery {
 
     /// With their positions among the items.
     pub fn operands(&self) -> impl DoubleEndedIterator<Item = (usize, &QueryOperand)> {
-        self.0.iter().enumerate().filter_map(|(at, item)| if let QueryItem::Operand(operand) = item { Some((at, operand)) } else { None })
+        self.0.iter().enumerate().filter_map(|(at, item)| {
+            if let QueryItem::Operand(operand) = item { Some((at, operand)) } else { None }
+        })
     }
 
     /// Computes a value from the leaves up. `step` gets an item's position, and its left and right operand; that of `!` is the right one.
-    pub fn fold<T>(&self, mut step: impl FnMut(usize, &QueryItem, Option<T>, Option<T>) -> T) -> Option<T> {
+    pub fn fold<T>(
+        &self,
+        mut step: impl FnMut(usize, &QueryItem, Option<T>, Option<T>) -> T,
+    ) -> Option<T> {
         let mut stack = Vec::new();
         for (at, item) in self.0.iter().enumerate() {
             let right = stack.pop_if(|_| item.arity() > 0);
@@ -91,8 +96,15 @@ impl TsQuery {
 
     /// Applies an operator to its operands. Empty ones are left out.
     pub fn combine(operator: QueryItem, operands: &[&TsQuery]) -> Self {
-        let is_whole = operands.iter().filter(|query| !query.0.is_empty()).count() == operator.arity();
-        TsQuery(operands.iter().flat_map(|query| query.0.iter().cloned()).chain(is_whole.then_some(operator)).collect())
+        let is_whole =
+            operands.iter().filter(|query| !query.0.is_empty()).count() == operator.arity();
+        TsQuery(
+            operands
+                .iter()
+                .flat_map(|query| query.0.iter().cloned())
+                .chain(is_whole.then_some(operator))
+                .collect(),
+        )
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -106,7 +118,9 @@ impl TsQuery {
                 QueryItem::Not => bytes.extend([2, 1]),
                 QueryItem::And => bytes.extend([2, 2]),
                 QueryItem::Or => bytes.extend([2, 3]),
-                QueryItem::Phrase(distance) => bytes.extend([2, 4].into_iter().chain(distance.to_be_bytes())),
+                QueryItem::Phrase(distance) => {
+                    bytes.extend([2, 4].into_iter().chain(distance.to_be_bytes()))
+                }
             }
         }
         bytes
@@ -121,8 +135,13 @@ impl TsQuery {
             let item = match *bytes.split_off(..2)? {
                 [1, weights @ 0..16] => {
                     let is_prefix = take_number::<1>(&mut bytes)? != 0;
-                    let lexeme = take_terminated(&mut bytes).filter(|text| (1..=MAX_LEXEME_BYTES).contains(&text.len()))?;
-                    QueryItem::Operand(QueryOperand { lexeme: String::from_utf8(lexeme.to_vec()).ok()?, weights, is_prefix })
+                    let lexeme = take_terminated(&mut bytes)
+                        .filter(|text| (1..=MAX_LEXEME_BYTES).contains(&text.len()))?;
+                    QueryItem::Operand(QueryOperand {
+                        lexeme: String::from_utf8(lexeme.to_vec()).ok()?,
+                        weights,
+                        is_prefix,
+                    })
                 }
                 [2, 1] => QueryItem::Not,
                 [2, 2] => QueryItem::And,
@@ -156,7 +175,9 @@ impl TsQuery {
                 Pending::Close => out.extend(b" )"),
                 Pending::Infix(QueryItem::And) => out.extend(b" & "),
                 Pending::Infix(QueryItem::Phrase(1)) => out.extend(b" <-> "),
-                Pending::Infix(QueryItem::Phrase(distance)) => out.extend(format!(" <{distance}> ").bytes()),
+                Pending::Infix(QueryItem::Phrase(distance)) => {
+                    out.extend(format!(" <{distance}> ").bytes())
+                }
                 Pending::Infix(_) => out.extend(b" | "),
                 Pending::Item(at, least) if self.0[at].precedence() < least => {
                     out.extend(b"( ");
@@ -170,7 +191,8 @@ impl TsQuery {
                     }
                     operator => {
                         // Only the phrase operator is not associative.
-                        let right = operator.precedence() + u8::from(matches!(operator, QueryItem::Phrase(_)));
+                        let right = operator.precedence()
+                            + u8::from(matches!(operator, QueryItem::Phrase(_)));
                         pending.extend([
                             Pending::Item(at - 1, right),
                             Pending::Infix(operator),
@@ -187,7 +209,12 @@ fn write_operand(operand: &QueryOperand, out: &mut Vec<u8>) {
     write_quoted(operand.lexeme.as_bytes(), out);
     out.extend((operand.is_prefix || operand.weights != 0).then_some(b':'));
     out.extend(operand.is_prefix.then_some(b'*'));
-    out.extend((0..4).rev().filter(|weight| operand.weights >> weight & 1 == 1).map(|weight| b'D' - weight));
+    out.extend(
+        (0..4)
+            .rev()
+            .filter(|weight| operand.weights >> weight & 1 == 1)
+            .map(|weight| b'D' - weight),
+    );
 }
 
 /// A subtree under construction, and the stop words that were removed at its two ends, as a distance.
@@ -226,7 +253,9 @@ impl QueryBuilder {
         let left = self.subtrees.pop().unwrap_or_default();
         let (operator, gaps) = if let QueryItem::Phrase(distance) = operator {
             let between = distance.saturating_add(left.gaps[1]).saturating_add(right.gaps[0]);
-            let outer = |own: PartialQuery, side: usize| if own.has_items { own.gaps[side] } else { between };
+            let outer = |own: PartialQuery, side: usize| {
+                if own.has_items { own.gaps[side] } else { between }
+            };
             (QueryItem::Phrase(between), [outer(left, 0), outer(right, 1)])
         } else {
             let gaps = match (left.has_items, right.has_items) {
@@ -250,7 +279,10 @@ impl QueryBuilder {
     }
 
     fn reduce(&mut self, precedence: u8) {
-        while let Some(Some(operator)) = self.waiting.pop_if(|last| last.as_ref().is_some_and(|last| last.precedence() >= precedence)) {
+        while let Some(Some(operator)) = self
+            .waiting
+            .pop_if(|last| last.as_ref().is_some_and(|last| last.precedence() >= precedence))
+        {
             self.push_postfix(operator);
         }
     }

@@ -1,6 +1,8 @@
 //! The text forms of `tsvector` and `tsquery`.
 
-use super::{LexemeMap, LexemePosition, MAX_LEXEME_BYTES, QueryBuilder, QueryItem, QueryOperand, TsQuery};
+use super::{
+    LexemeMap, LexemePosition, MAX_LEXEME_BYTES, QueryBuilder, QueryItem, QueryOperand, TsQuery,
+};
 use crate::{Error, Result, SqlState};
 
 struct LexemeReader<'a> {
@@ -11,7 +13,14 @@ struct LexemeReader<'a> {
 
 impl<'a> LexemeReader<'a> {
     fn error(&self, what: &str) -> Error {
-        Error::user(SqlState::SYNTAX_ERROR, format!("{what} in {}: \"{}\"", if self.is_query { "tsquery" } else { "tsvector" }, self.whole))
+        Error::user(
+            SqlState::SYNTAX_ERROR,
+            format!(
+                "{what} in {}: \"{}\"",
+                if self.is_query { "tsquery" } else { "tsvector" },
+                self.whole
+            ),
+        )
     }
 
     fn next_if(&mut self, accepts: impl FnOnce(char) -> bool) -> Option<char> {
@@ -32,7 +41,8 @@ impl<'a> LexemeReader<'a> {
 
     /// Saturates.
     fn number(&mut self) -> Option<u32> {
-        let digits = std::iter::from_fn(|| self.next_if(|next| next.is_ascii_digit())?.to_digit(10));
+        let digits =
+            std::iter::from_fn(|| self.next_if(|next| next.is_ascii_digit())?.to_digit(10));
         digits.reduce(|number, digit| number.saturating_mul(10).saturating_add(digit))
     }
 
@@ -40,9 +50,16 @@ impl<'a> LexemeReader<'a> {
         let (is_quoted, is_query) = (self.eat('\''), self.is_query);
         let mut lexeme = String::new();
         loop {
-            let ends = |next: char| next.is_whitespace() || is_query && "!&|()<:".contains(next) || next == ':' && !lexeme.is_empty();
+            let ends = |next: char| {
+                next.is_whitespace()
+                    || is_query && "!&|()<:".contains(next)
+                    || next == ':' && !lexeme.is_empty()
+            };
             match self.next_if(|next| is_quoted || !ends(next)) {
-                Some('\\') => lexeme.push(self.next_if(|_| true).ok_or_else(|| self.error("there is no escaped character"))?),
+                Some('\\') => lexeme.push(
+                    self.next_if(|_| true)
+                        .ok_or_else(|| self.error("there is no escaped character"))?,
+                ),
                 Some('\'') if is_quoted && !self.eat('\'') => break,
                 Some('\0') => return Err(self.error("syntax error")),
                 Some(next) => lexeme.push(next),
@@ -72,7 +89,9 @@ impl<'a> LexemeReader<'a> {
     fn operand(&mut self) -> Result<QueryOperand> {
         let mut operand = QueryOperand { lexeme: self.lexeme()?, ..QueryOperand::default() };
         if self.eat(':') {
-            while let Some(next) = self.next_if(|next| next == '*' || LexemePosition::weight_of(next).is_some()) {
+            while let Some(next) =
+                self.next_if(|next| next == '*' || LexemePosition::weight_of(next).is_some())
+            {
                 operand.is_prefix |= next == '*';
                 operand.weights |= LexemePosition::weight_of(next).map_or(0, |weight| 1 << weight);
             }
@@ -86,8 +105,11 @@ impl<'a> LexemeReader<'a> {
             Some('|') => Ok(QueryItem::Or),
             Some('<') => {
                 let distance = if self.eat('-') { Some(1) } else { self.number() };
-                let operator = distance.map(|distance| QueryItem::phrase(distance.into())).transpose()?;
-                operator.filter(|_| self.eat('>') && !self.rest.is_empty()).ok_or_else(|| self.error("syntax error"))
+                let operator =
+                    distance.map(|distance| QueryItem::phrase(distance.into())).transpose()?;
+                operator
+                    .filter(|_| self.eat('>') && !self.rest.is_empty())
+                    .ok_or_else(|| self.error("syntax error"))
             }
             _ => Err(self.error("syntax error")),
         }
@@ -99,7 +121,10 @@ pub fn check_lexeme(lexeme: &str) -> Result<()> {
     if lexeme.len() <= MAX_LEXEME_BYTES {
         return Ok(());
     }
-    Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("word is too long ({} bytes, max {MAX_LEXEME_BYTES} bytes)", lexeme.len())))
+    Err(Error::user(
+        SqlState::LIMIT_EXCEEDED,
+        format!("word is too long ({} bytes, max {MAX_LEXEME_BYTES} bytes)", lexeme.len()),
+    ))
 }
 
 pub fn parse_vector(text: &str) -> Result<LexemeMap> {
@@ -118,7 +143,10 @@ pub fn parse_vector(text: &str) -> Result<LexemeMap> {
 }
 
 /// `push` adds one subtree for each operand of the text.
-pub fn parse_query(text: &str, push: &mut dyn FnMut(QueryOperand, &mut QueryBuilder)) -> Result<TsQuery> {
+pub fn parse_query(
+    text: &str,
+    push: &mut dyn FnMut(QueryOperand, &mut QueryBuilder),
+) -> Result<TsQuery> {
     let mut reader = LexemeReader { whole: text, rest: text, is_query: true };
     let mut query = QueryBuilder::default();
     if !reader.has_more() {

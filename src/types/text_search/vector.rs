@@ -58,14 +58,20 @@ impl LexemeMap {
             bytes.extend(&lexeme);
             bytes.push(0);
             bytes.extend((!(positions.len() as u16)).to_be_bytes());
-            bytes.extend(positions.iter().flat_map(|at| (!(at.position << 2 | u16::from(at.weight))).to_be_bytes()));
+            bytes.extend(
+                positions
+                    .iter()
+                    .flat_map(|at| (!(at.position << 2 | u16::from(at.weight))).to_be_bytes()),
+            );
             size += lexeme.len();
             if !positions.is_empty() {
                 size = size.next_multiple_of(2) + 2 + 2 * positions.len();
             }
         }
         if size > MAX_VECTOR_BYTES {
-            let message = format!("string is too long for tsvector ({size} bytes, max {MAX_VECTOR_BYTES} bytes)");
+            let message = format!(
+                "string is too long for tsvector ({size} bytes, max {MAX_VECTOR_BYTES} bytes)"
+            );
             return Err(Error::user(SqlState::LIMIT_EXCEEDED, message));
         }
         bytes[..4].copy_from_slice(&((size + offsets.len()) as u32).to_be_bytes());
@@ -77,11 +83,13 @@ impl LexemeMap {
     pub(super) fn from_wire(mut bytes: &[u8]) -> Option<Self> {
         let mut map = LexemeMap::default();
         for _ in 0..take_number::<4>(&mut bytes)? {
-            let lexeme = take_terminated(&mut bytes).filter(|text| (1..=MAX_LEXEME_BYTES).contains(&text.len()))?;
+            let lexeme = take_terminated(&mut bytes)
+                .filter(|text| (1..=MAX_LEXEME_BYTES).contains(&text.len()))?;
             std::str::from_utf8(lexeme).ok()?;
             let positions = (0..take_number::<2>(&mut bytes)?).map(|_| {
                 let bits = take_number::<2>(&mut bytes)?;
-                Some(LexemePosition::new(bits & usize::from(MAX_POSITION), (bits >> 14) as u8)).filter(|at| at.position > 0)
+                Some(LexemePosition::new(bits & usize::from(MAX_POSITION), (bits >> 14) as u8))
+                    .filter(|at| at.position > 0)
             });
             map.add(lexeme, positions.collect::<Option<Vec<_>>>()?);
         }
@@ -99,7 +107,9 @@ pub struct Lexeme<'a> {
 
 impl<'a> Lexeme<'a> {
     /// In ascending order. A stripped lexeme has none.
-    pub fn positions(&self) -> impl ExactSizeIterator<Item = LexemePosition> + DoubleEndedIterator + Clone + use<'a> {
+    pub fn positions(
+        &self,
+    ) -> impl ExactSizeIterator<Item = LexemePosition> + DoubleEndedIterator + Clone + use<'a> {
         self.positions
             .iter()
             .map(|bytes| !u16::from_be_bytes(*bytes))
@@ -136,13 +146,14 @@ impl<'a> TsVector<'a> {
         let offsets = self.offsets();
         // Reads a lexeme only as far as it equals the text.
         let is_less = |offset: &[u8; 4]| {
-            let terminated = self.0.get(u32::from_be_bytes(*offset) as usize + 1..).unwrap_or_default();
+            let terminated =
+                self.0.get(u32::from_be_bytes(*offset) as usize + 1..).unwrap_or_default();
             terminated.iter().take_while(|byte| **byte != 0).lt(text)
         };
         let later = offsets[offsets.partition_point(is_less)..].iter();
-        later
-            .map(move |offset| self.entry(offset))
-            .take_while(move |own| if is_prefix { own.text.starts_with(text) } else { own.text == text })
+        later.map(move |offset| self.entry(offset)).take_while(move |own| {
+            if is_prefix { own.text.starts_with(text) } else { own.text == text }
+        })
     }
 
     pub(super) fn write(self, out: &mut Vec<u8>) {
@@ -163,7 +174,11 @@ impl<'a> TsVector<'a> {
             out.extend(lexeme.text);
             out.push(0);
             out.extend((lexeme.positions().len() as u16).to_be_bytes());
-            out.extend(lexeme.positions().flat_map(|at| (u16::from(at.weight) << 14 | at.position).to_be_bytes()));
+            out.extend(
+                lexeme
+                    .positions()
+                    .flat_map(|at| (u16::from(at.weight) << 14 | at.position).to_be_bytes()),
+            );
         }
     }
 }

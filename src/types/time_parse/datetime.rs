@@ -11,9 +11,22 @@ use arrow::datatypes::DataType;
 const HOUR: i64 = 3_600_000_000;
 const DAY: i64 = 24 * HOUR;
 const JULIAN_UNIX_EPOCH: i64 = 2_440_588;
-const MONTHS: [&str; 12] =
-    ["january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november", "december"];
-const WEEKDAYS: [&str; 7] = ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
+const MONTHS: [&str; 12] = [
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+];
+const WEEKDAYS: [&str; 7] =
+    ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
 
 enum DateTimeError {
     Syntax,
@@ -52,7 +65,10 @@ fn once<T>(field: &mut Option<T>, value: T) -> ScanResult<()> {
 
 /// The position, from 1, of the name that a word spells or abbreviates.
 fn name_number(names: &[&str], word: &str) -> Option<i64> {
-    let fits = |name: &&str| word.len() >= 3 && name.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
+    let fits = |name: &&str| {
+        word.len() >= 3
+            && name.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
+    };
     names.iter().position(fits).map(|at| at as i64 + 1)
 }
 
@@ -72,21 +88,28 @@ fn clock(text: &str) -> ScanResult<i64> {
         _ if whole.len() == 4 => (&whole[..2], &whole[2..], "0"),
         _ => return Err(DateTimeError::Syntax),
     };
-    let fraction: f64 = if fraction.is_empty() { 0.0 } else { text[whole.len()..].parse().map_err(|_| DateTimeError::Syntax)? };
+    let fraction: f64 = if fraction.is_empty() {
+        0.0
+    } else {
+        text[whole.len()..].parse().map_err(|_| DateTimeError::Syntax)?
+    };
     let (hour, minute, second) = (number(hour)?, number(minute)?, number(second)?);
     if hour > 24 || minute > 59 || second > 60 {
         return Err(DateTimeError::Range);
     }
-    let micros = ((hour * 60 + minute) * 60 + second) * 1_000_000 + (fraction * 1e6).round_ties_even() as i64;
+    let micros = ((hour * 60 + minute) * 60 + second) * 1_000_000
+        + (fraction * 1e6).round_ties_even() as i64;
     if micros > DAY { Err(DateTimeError::Range) } else { Ok(micros) }
 }
 
 impl<'t> DateTimeFields<'t> {
     fn scan(text: &'t str, time_only: bool) -> ScanResult<Self> {
-        let mut fields = DateTimeFields { time_only, order: DateOrder::current(), ..Self::default() };
+        let mut fields =
+            DateTimeFields { time_only, order: DateOrder::current(), ..Self::default() };
         let mut rest = text;
         while let Some(first) = rest.bytes().next() {
-            let is_inside_date = (fields.count > 0 || fields.month_name.is_some()) && !fields.has_date();
+            let is_inside_date =
+                (fields.count > 0 || fields.month_name.is_some()) && !fields.has_date();
             let follows_blank = text[..text.len() - rest.len()].ends_with(' ');
             let length = match first {
                 b'0'..=b'9' => fields.digits(rest)?,
@@ -102,11 +125,16 @@ impl<'t> DateTimeFields<'t> {
     }
 
     fn is_day_of_year(&self) -> bool {
-        self.count == 2 && self.month_name.is_none() && self.numbers[0].len() > 2 && self.numbers[1].len() == 3
+        self.count == 2
+            && self.month_name.is_none()
+            && self.numbers[0].len() > 2
+            && self.numbers[1].len() == 3
     }
 
     fn has_date(&self) -> bool {
-        self.count + usize::from(self.month_name.is_some()) >= 3 || self.julian_day.is_some() || self.is_day_of_year()
+        self.count + usize::from(self.month_name.is_some()) >= 3
+            || self.julian_day.is_some()
+            || self.is_day_of_year()
     }
 
     /// Like the two functions below, consumes one token and returns its length.
@@ -114,7 +142,10 @@ impl<'t> DateTimeFields<'t> {
         let digits = prefix(rest, |b| b.is_ascii_digit());
         let after = &rest[digits.len()..];
         let is_first = self.count == 0 && self.month_name.is_none();
-        if after.starts_with(':') || self.has_date() || (self.time_only && is_first && !after.contains(' ')) {
+        if after.starts_with(':')
+            || self.has_date()
+            || (self.time_only && is_first && !after.contains(' '))
+        {
             let time = prefix(rest, |b| b.is_ascii_digit() || matches!(b, b':' | b'.'));
             return once(&mut self.micros, clock(time)?).map(|()| time.len());
         }
@@ -133,21 +164,33 @@ impl<'t> DateTimeFields<'t> {
         let start = 1 + prefix(&rest[1..], |b| b == b' ').len();
         let digits = prefix(&rest[start..], |b| b.is_ascii_digit() || b == b':');
         let seconds = match number(digits) {
-            Ok(compact) if digits.len() > 2 => (compact % 100 < 60).then_some(compact / 100 * 3600 + compact % 100 * 60),
+            Ok(compact) if digits.len() > 2 => {
+                (compact % 100 < 60).then_some(compact / 100 * 3600 + compact % 100 * 60)
+            }
             _ if digits.is_empty() => return Err(DateTimeError::Syntax),
             _ => offset_seconds(digits).map(i64::from),
         };
-        let out_of_range =
-            || DateTimeError::Other(Error::user(SqlState("22009"), format!("time zone displacement out of range: \"{rest}\"")));
-        let seconds = seconds.filter(|seconds| *seconds < 16 * 3600).ok_or_else(out_of_range)? as i32;
-        once(&mut self.zone, Zone::Fixed(if rest.starts_with('-') { -seconds } else { seconds })).map(|()| start + digits.len())
+        let out_of_range = || {
+            DateTimeError::Other(Error::user(
+                SqlState("22009"),
+                format!("time zone displacement out of range: \"{rest}\""),
+            ))
+        };
+        let seconds =
+            seconds.filter(|seconds| *seconds < 16 * 3600).ok_or_else(out_of_range)? as i32;
+        once(&mut self.zone, Zone::Fixed(if rest.starts_with('-') { -seconds } else { seconds }))
+            .map(|()| start + digits.len())
     }
 
     fn word(&mut self, rest: &str) -> ScanResult<usize> {
         let word = prefix(rest, |b| b.is_ascii_alphabetic());
         let is = |name: &str| word.eq_ignore_ascii_case(name);
         let digits = prefix(&rest[word.len()..], |b| b.is_ascii_digit());
-        if (is("t") && !digits.is_empty()) || is("at") || is("on") || name_number(&WEEKDAYS, word).is_some() {
+        if (is("t") && !digits.is_empty())
+            || is("at")
+            || is("on")
+            || name_number(&WEEKDAYS, word).is_some()
+        {
             return Ok(word.len());
         }
         if let Some(month) = name_number(&MONTHS, word) {
@@ -162,7 +205,9 @@ impl<'t> DateTimeFields<'t> {
             return once(&mut self.julian_day, number(digits)?).map(|()| 1 + digits.len());
         } else {
             let name = prefix(rest, |b| b.is_ascii_alphanumeric() || b"/_+-:".contains(&b));
-            let zone = Zone::named(name).map_err(|e| if name.contains('/') { DateTimeError::Other(e) } else { DateTimeError::Syntax })?;
+            let zone = Zone::named(name).map_err(|e| {
+                if name.contains('/') { DateTimeError::Other(e) } else { DateTimeError::Syntax }
+            })?;
             return once(&mut self.zone, zone).map(|()| name.len());
         }
         Ok(word.len())
@@ -178,14 +223,29 @@ impl<'t> DateTimeFields<'t> {
 
     fn days(&self) -> ScanResult<i64> {
         let (year, month, day) = match (&self.numbers[..self.count], self.month_name) {
-            ([], None) => return self.julian_day.map(|day| day - JULIAN_UNIX_EPOCH).ok_or(DateTimeError::Syntax),
-            ([year, day], None) if self.is_day_of_year() && (1..=366).contains(&number(day)?) => {
-                return Ok(days_from_civil(self.year(year)?, 1, 1).ok_or(DateTimeError::Range)? + number(day)? - 1);
+            ([], None) => {
+                return self
+                    .julian_day
+                    .map(|day| day - JULIAN_UNIX_EPOCH)
+                    .ok_or(DateTimeError::Syntax);
             }
-            ([year, month, day], None) if year.len() > 2 || self.order == DateOrder::Ymd => (year, number(month)?, day),
-            ([day, month, year], None) if self.order == DateOrder::Dmy => (year, number(month)?, day),
+            ([year, day], None) if self.is_day_of_year() && (1..=366).contains(&number(day)?) => {
+                return Ok(days_from_civil(self.year(year)?, 1, 1).ok_or(DateTimeError::Range)?
+                    + number(day)?
+                    - 1);
+            }
+            ([year, month, day], None) if year.len() > 2 || self.order == DateOrder::Ymd => {
+                (year, number(month)?, day)
+            }
+            ([day, month, year], None) if self.order == DateOrder::Dmy => {
+                (year, number(month)?, day)
+            }
             ([month, day, year], None) => (year, number(month)?, day),
-            ([year, day], Some(month)) if year.len() > 2 || self.order == DateOrder::Ymd && day.len() <= 2 => (year, month, day),
+            ([year, day], Some(month))
+                if year.len() > 2 || self.order == DateOrder::Ymd && day.len() <= 2 =>
+            {
+                (year, month, day)
+            }
             ([day, year], Some(month)) => (year, month, day),
             _ => return Err(DateTimeError::Syntax),
         };
@@ -198,43 +258,67 @@ impl<'t> DateTimeFields<'t> {
         match (self.micros.unwrap_or(0), self.afternoon) {
             (micros, None) => Ok(micros),
             (micros, Some(_)) if micros >= 13 * HOUR => Err(DateTimeError::Range),
-            (micros, Some(afternoon)) => Ok(micros % (12 * HOUR) + if afternoon { 12 * HOUR } else { 0 }),
+            (micros, Some(afternoon)) => {
+                Ok(micros % (12 * HOUR) + if afternoon { 12 * HOUR } else { 0 })
+            }
         }
     }
 }
 
-fn parse<T>(data_type: &DataType, text: &str, value: impl FnOnce(DateTimeFields<'_>) -> ScanResult<T>) -> Result<T> {
+fn parse<T>(
+    data_type: &DataType,
+    text: &str,
+    value: impl FnOnce(DateTimeFields<'_>) -> ScanResult<T>,
+) -> Result<T> {
     let time_only = matches!(data_type, DataType::Time32(_) | DataType::Time64(_));
-    DateTimeFields::scan(text.trim(), time_only).and_then(value).map_err(|rejection| match rejection {
-        DateTimeError::Syntax => invalid(data_type, text),
-        DateTimeError::Range => Error::user(SqlState::DATETIME_OVERFLOW, format!("date/time field value out of range: \"{text}\"")),
-        DateTimeError::Other(error) => error,
-    })
+    DateTimeFields::scan(text.trim(), time_only).and_then(value).map_err(
+        |rejection| match rejection {
+            DateTimeError::Syntax => invalid(data_type, text),
+            DateTimeError::Range => Error::user(
+                SqlState::DATETIME_OVERFLOW,
+                format!("date/time field value out of range: \"{text}\""),
+            ),
+            DateTimeError::Other(error) => error,
+        },
+    )
 }
 
 /// The extreme integers stand for the infinities.
 fn special(text: &str) -> Option<i64> {
-    let all = [("epoch", 0), ("infinity", i64::MAX), ("+infinity", i64::MAX), ("-infinity", i64::MIN)];
+    let all =
+        [("epoch", 0), ("infinity", i64::MAX), ("+infinity", i64::MAX), ("-infinity", i64::MIN)];
     all.into_iter().find(|(name, _)| text.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
 fn decimal(digits: &[u8]) -> Option<u32> {
-    digits.iter().try_fold(0, |value, digit| digit.is_ascii_digit().then(|| value * 10 + u32::from(digit - b'0')))
+    digits.iter().try_fold(0, |value, digit| {
+        digit.is_ascii_digit().then(|| value * 10 + u32::from(digit - b'0'))
+    })
 }
 
 /// The fast path for a valid `2024-03-01`.
 fn iso_date(text: &[u8]) -> Option<i64> {
     let [_, _, _, _, b'-', _, _, b'-', _, _] = text else { return None };
-    days_from_civil(decimal(&text[..4]).filter(|year| *year > 0)?.into(), decimal(&text[5..7])?, decimal(&text[8..])?)
+    days_from_civil(
+        decimal(&text[..4]).filter(|year| *year > 0)?.into(),
+        decimal(&text[5..7])?,
+        decimal(&text[8..])?,
+    )
 }
 
 /// The same for `2024-03-01 10:00:00`, with up to six decimals.
 fn iso_timestamp(text: &[u8]) -> Option<i64> {
-    let (date, time @ [b' ' | b'T', _, _, b':', _, _, b':', _, _, fraction @ ..]) = text.split_at_checked(10)? else { return None };
+    let (date, time @ [b' ' | b'T', _, _, b':', _, _, b':', _, _, fraction @ ..]) =
+        text.split_at_checked(10)?
+    else {
+        return None;
+    };
     let field = |at: usize, limit: u32| decimal(&time[at..at + 2]).filter(|value| *value < limit);
     let micros = match fraction {
         [] => 0,
-        [b'.', digits @ ..] if (1..=6).contains(&digits.len()) => decimal(digits)? * 10u32.pow(6 - digits.len() as u32),
+        [b'.', digits @ ..] if (1..=6).contains(&digits.len()) => {
+            decimal(digits)? * 10u32.pow(6 - digits.len() as u32)
+        }
         _ => return None,
     };
     let seconds = field(1, 24)? * 3600 + field(4, 60)? * 60 + field(7, 60)?;
@@ -271,7 +355,11 @@ pub fn parse_timestamp(data_type: &DataType, text: &str, zone: Option<Zone>) -> 
     }
     parse(data_type, text, |fields| {
         let time = fields.time()?;
-        let local = fields.days()?.checked_mul(DAY).and_then(|start| start.checked_add(time)).ok_or(DateTimeError::Range)?;
+        let local = fields
+            .days()?
+            .checked_mul(DAY)
+            .and_then(|start| start.checked_add(time))
+            .ok_or(DateTimeError::Range)?;
         Ok(zone.map_or(local, |default| fields.zone.unwrap_or(default).to_instant(local)))
     })
 }
@@ -283,7 +371,9 @@ pub fn parse_timetz(text: &str, default_offset: i32) -> Result<ZonedTime> {
         let offset = match fields.zone {
             None => default_offset,
             Some(Zone::Fixed(offset)) => offset,
-            Some(zone) => zone.offset_at(zone.to_instant(fields.days()?.saturating_mul(DAY).saturating_add(micros))),
+            Some(zone) => zone.offset_at(
+                zone.to_instant(fields.days()?.saturating_mul(DAY).saturating_add(micros)),
+            ),
         };
         Ok(ZonedTime { micros, offset })
     })

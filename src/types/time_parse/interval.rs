@@ -7,7 +7,8 @@ use arrow::datatypes::{DataType, IntervalMonthDayNano};
 /// Postgres' own style (`1 year -2 mons +3 days -04:05:06.5`), verbose (`@ 1 day ago`), and ISO 8601 with designators (`P1Y2M3DT4H5M6S`).
 pub fn parse_interval(data_type: &DataType, text: &str) -> Result<IntervalMonthDayNano> {
     let wrong = || invalid(data_type, text);
-    let overflow = || Error::user(SqlState("22015"), format!("interval field value out of range: \"{text}\""));
+    let overflow =
+        || Error::user(SqlState("22015"), format!("interval field value out of range: \"{text}\""));
     let mut sum = IntervalSum::default();
     let body = text.trim().trim_start_matches('@').trim_start();
     if body.is_empty() {
@@ -17,20 +18,33 @@ pub fn parse_interval(data_type: &DataType, text: &str) -> Result<IntervalMonthD
         iso_interval(iso, &mut sum).ok_or_else(wrong)?;
     } else {
         // A sign may stand apart from its number.
-        let body = body.split_whitespace().collect::<Vec<_>>().join(" ").replace("- ", "-").replace("+ ", "+");
+        let body = body
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
+            .replace("- ", "-")
+            .replace("+ ", "+");
         let mut tokens = tokens(&body).into_iter().peekable();
         while let Some(token) = tokens.next() {
             if token.contains(':') {
-                let is_too_large = token.split(':').skip(1).any(|part| part.parse::<f64>().is_ok_and(|part| part >= 60.0));
+                let is_too_large = token
+                    .split(':')
+                    .skip(1)
+                    .any(|part| part.parse::<f64>().is_ok_and(|part| part >= 60.0));
                 sum.clock(token).ok_or_else(|| if is_too_large { overflow() } else { wrong() })?;
             } else if token.eq_ignore_ascii_case("ago") && tokens.peek().is_none() {
                 sum.negate();
             } else if let Some(months) = years_and_months(token) {
                 sum.add(months, "months").ok_or_else(wrong)?;
             } else {
-                let amount: f64 = token.parse().ok().filter(|a: &f64| a.is_finite()).ok_or_else(wrong)?;
+                let amount: f64 =
+                    token.parse().ok().filter(|a: &f64| a.is_finite()).ok_or_else(wrong)?;
                 // A number before a time of day counts days.
-                let unit = if tokens.peek().is_some_and(|next| next.contains(':')) { "days" } else { tokens.next().unwrap_or("seconds") };
+                let unit = if tokens.peek().is_some_and(|next| next.contains(':')) {
+                    "days"
+                } else {
+                    tokens.next().unwrap_or("seconds")
+                };
                 sum.add(amount, unit).ok_or_else(wrong)?;
             }
         }
@@ -42,7 +56,8 @@ pub fn parse_interval(data_type: &DataType, text: &str) -> Result<IntervalMonthD
 fn years_and_months(token: &str) -> Option<f64> {
     let (negative, unsigned) = token.strip_prefix('-').map_or((false, token), |rest| (true, rest));
     let (years, months) = unsigned.split_once('-')?;
-    let (years, months) = (years.parse::<u32>().ok()?, months.parse::<u32>().ok().filter(|m| *m < 12)?);
+    let (years, months) =
+        (years.parse::<u32>().ok()?, months.parse::<u32>().ok().filter(|m| *m < 12)?);
     let total = f64::from(years) * 12.0 + f64::from(months);
     Some(if negative { -total } else { total })
 }
@@ -52,7 +67,9 @@ fn tokens(text: &str) -> Vec<&str> {
     let mut found = Vec::new();
     for mut word in text.split(|c: char| c.is_whitespace() || c == ',') {
         while let Some(first) = word.chars().next() {
-            let end = word.find(|c: char| c.is_ascii_alphabetic() != first.is_ascii_alphabetic()).unwrap_or(word.len());
+            let end = word
+                .find(|c: char| c.is_ascii_alphabetic() != first.is_ascii_alphabetic())
+                .unwrap_or(word.len());
             found.push(&word[..end]);
             word = &word[end..];
         }
@@ -66,11 +83,17 @@ fn iso_interval(text: &str, sum: &mut IntervalSum) -> Option<()> {
         return None;
     }
     // The alternative format: `P0001-02-03T04:05:06` or `P00010203T040506`. Each half may use either format.
-    let is_alternative = |half: &str| !half.is_empty() && half.is_ascii() && !half.contains(|c: char| c.is_ascii_alphabetic());
-    for (half, separator, year, units) in [(date, '-', 4, ["year", "mon", "day"]), (time, ':', 2, ["hour", "minute", "second"])] {
+    let is_alternative = |half: &str| {
+        !half.is_empty() && half.is_ascii() && !half.contains(|c: char| c.is_ascii_alphabetic())
+    };
+    for (half, separator, year, units) in
+        [(date, '-', 4, ["year", "mon", "day"]), (time, ':', 2, ["hour", "minute", "second"])]
+    {
         let amounts: Vec<&str> = match half.split('.').next()?.len() {
             _ if !is_alternative(half) => continue,
-            length if length == year + 4 && !half.contains(separator) => vec![&half[..year], &half[year..year + 2], &half[year + 2..]],
+            length if length == year + 4 && !half.contains(separator) => {
+                vec![&half[..year], &half[year..year + 2], &half[year + 2..]]
+            }
             _ => half.splitn(3, separator).collect(),
         };
         for (amount, unit) in amounts.into_iter().zip(units) {
@@ -154,7 +177,13 @@ impl IntervalSum {
         // With a fraction, two fields are minutes and seconds.
         let hours = (digits.matches(':').count() == 1 && digits.contains('.')).then_some("0");
         let mut parts = hours.into_iter().chain(digits.split(':'));
-        let number = |part: &str| if part.bytes().all(|b| b.is_ascii_digit()) { part.parse::<u32>().ok().map(i128::from) } else { None };
+        let number = |part: &str| {
+            if part.bytes().all(|b| b.is_ascii_digit()) {
+                part.parse::<u32>().ok().map(i128::from)
+            } else {
+                None
+            }
+        };
         let (hours, minutes) = (number(parts.next()?)?, number(parts.next()?).filter(|m| *m < 60)?);
         let (seconds, fraction) = match parts.next() {
             None => (0, 0),
@@ -177,6 +206,10 @@ impl IntervalSum {
     }
 
     fn finish(self) -> Option<IntervalMonthDayNano> {
-        Some(IntervalMonthDayNano::new(self.months.try_into().ok()?, self.days.try_into().ok()?, self.nanos.try_into().ok()?))
+        Some(IntervalMonthDayNano::new(
+            self.months.try_into().ok()?,
+            self.days.try_into().ok()?,
+            self.nanos.try_into().ok()?,
+        ))
     }
 }

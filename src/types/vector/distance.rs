@@ -52,7 +52,10 @@ impl DistanceTerm {
     #[inline(always)]
     fn sum(self, a: &[f32], b: &[f32]) -> f32 {
         let ((a_blocks, a_rest), (b_blocks, b_rest)) = (a.as_chunks::<32>(), b.as_chunks::<32>());
-        a_rest.iter().zip(b_rest).fold(block_sum(self, a_blocks, b_blocks), |sum, (a, b)| sum + self.of(*a, *b))
+        a_rest
+            .iter()
+            .zip(b_rest)
+            .fold(block_sum(self, a_blocks, b_blocks), |sum, (a, b)| sum + self.of(*a, *b))
     }
 }
 
@@ -74,13 +77,20 @@ pub fn norm(vector: &[f32]) -> f64 {
 }
 
 impl DistanceMetric {
-    pub const ALL: [DistanceMetric; 4] = [DistanceMetric::L2, DistanceMetric::InnerProduct, DistanceMetric::Cosine, DistanceMetric::L1];
+    pub const ALL: [DistanceMetric; 4] = [
+        DistanceMetric::L2,
+        DistanceMetric::InnerProduct,
+        DistanceMetric::Cosine,
+        DistanceMetric::L1,
+    ];
 
     /// Its operator, its function, pgvector's operator class, and RisingWave's `distance_type`.
     pub fn names(self) -> [&'static str; 4] {
         match self {
             DistanceMetric::L2 => ["<->", "l2_distance", "vector_l2_ops", "l2"],
-            DistanceMetric::InnerProduct => ["<#>", "vector_negative_inner_product", "vector_ip_ops", "inner_product"],
+            DistanceMetric::InnerProduct => {
+                ["<#>", "vector_negative_inner_product", "vector_ip_ops", "inner_product"]
+            }
             DistanceMetric::Cosine => ["<=>", "cosine_distance", "vector_cosine_ops", "cosine"],
             DistanceMetric::L1 => ["<+>", "l1_distance", "vector_l1_ops", "l1"],
         }
@@ -92,7 +102,8 @@ impl DistanceMetric {
             DistanceMetric::L2 => f64::from(squared_l2(a, b)).sqrt(),
             DistanceMetric::InnerProduct | DistanceMetric::L1 => f64::from(self.rank(a, b)),
             DistanceMetric::Cosine => {
-                let [both, first, second] = [(a, b), (a, a), (b, b)].map(|(x, y)| f64::from(inner_product(x, y)));
+                let [both, first, second] =
+                    [(a, b), (a, a), (b, b)].map(|(x, y)| f64::from(inner_product(x, y)));
                 1.0 - (both / (first * second).sqrt()).clamp(-1.0, 1.0)
             }
         };
@@ -103,7 +114,8 @@ impl DistanceMetric {
     /// A vector as an index holds it: of length 1 for the cosine. `None` if it has no distance to anything.
     pub fn prepared(self, vector: &[f32]) -> Option<Vec<f32>> {
         let length = if self == DistanceMetric::Cosine { norm(vector) } else { 1.0 };
-        (length > 0.0).then(|| vector.iter().map(|value| (f64::from(*value) / length) as f32).collect())
+        (length > 0.0)
+            .then(|| vector.iter().map(|value| (f64::from(*value) / length) as f32).collect())
     }
 
     /// A number that orders pairs of [`DistanceMetric::prepared`] vectors as their distance does.
@@ -124,12 +136,21 @@ mod tests {
     #[test]
     fn every_processor_gives_the_same_bits() {
         let blocks = |seed: f32| -> Vec<[f32; 32]> {
-            (0..48).map(|block| std::array::from_fn(|at| (seed * (32 * block + at) as f32).tan())).collect()
+            (0..48)
+                .map(|block| std::array::from_fn(|at| (seed * (32 * block + at) as f32).tan()))
+                .collect()
         };
         let (a, b) = (blocks(0.37), blocks(1.91));
-        for term in [DistanceTerm::Product, DistanceTerm::SquaredDifference, DistanceTerm::AbsoluteDifference] {
+        for term in [
+            DistanceTerm::Product,
+            DistanceTerm::SquaredDifference,
+            DistanceTerm::AbsoluteDifference,
+        ] {
             for count in 0..=48 {
-                assert_eq!(block_sum(term, &a[..count], &b[..count]).to_bits(), term.portable_sum(&a[..count], &b[..count]).to_bits());
+                assert_eq!(
+                    block_sum(term, &a[..count], &b[..count]).to_bits(),
+                    term.portable_sum(&a[..count], &b[..count]).to_bits()
+                );
             }
         }
     }

@@ -34,7 +34,10 @@ impl VectorType {
 
     /// The error for an element, as it was written.
     pub(super) fn out_of_range(self, digits: &str) -> Error {
-        Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("\"{digits}\" is out of range for type {}", self.name()))
+        Error::user(
+            SqlState::NUMERIC_OUT_OF_RANGE,
+            format!("\"{digits}\" is out of range for type {}", self.name()),
+        )
     }
 
     /// Rounds the elements, and applies [`VectorType::check`].
@@ -53,7 +56,9 @@ impl VectorType {
 
     /// Vectors of either type as this one.
     pub fn cast_vectors(self, vectors: &dyn Array) -> Result<ArrayRef> {
-        let fitted = VectorColumn::new(vectors).iter().map(|vector| vector.map(|vector| self.fit(vector)).transpose());
+        let fitted = VectorColumn::new(vectors)
+            .iter()
+            .map(|vector| vector.map(|vector| self.fit(vector)).transpose());
         Ok(self.column(fitted.collect::<Result<Vec<_>>>()?))
     }
 
@@ -62,7 +67,9 @@ impl VectorType {
         out.extend(((values.len() as u32) << 16).to_be_bytes());
         match self {
             VectorType::Single => out.extend(values.iter().flat_map(|value| value.to_be_bytes())),
-            VectorType::Half => out.extend(values.iter().flat_map(|value| Half::from_f32(*value).to_be_bytes())),
+            VectorType::Half => {
+                out.extend(values.iter().flat_map(|value| Half::from_f32(*value).to_be_bytes()))
+            }
         }
     }
 
@@ -70,8 +77,12 @@ impl VectorType {
     pub fn read_wire(self, bytes: &[u8]) -> Option<Vec<f32>> {
         let (header, elements) = bytes.split_first_chunk::<4>()?;
         let values: Vec<f32> = match (self, elements.as_chunks::<4>(), elements.as_chunks::<2>()) {
-            (VectorType::Single, (singles, []), _) => singles.iter().map(|bytes| f32::from_be_bytes(*bytes)).collect(),
-            (VectorType::Half, _, (halves, [])) => halves.iter().map(|bytes| Half::from_be_bytes(*bytes).to_f32()).collect(),
+            (VectorType::Single, (singles, []), _) => {
+                singles.iter().map(|bytes| f32::from_be_bytes(*bytes)).collect()
+            }
+            (VectorType::Half, _, (halves, [])) => {
+                halves.iter().map(|bytes| Half::from_be_bytes(*bytes).to_f32()).collect()
+            }
             _ => return None,
         };
         (u32::from_be_bytes(*header) as usize == values.len() << 16).then_some(values)

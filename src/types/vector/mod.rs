@@ -42,12 +42,18 @@ pub fn is_vector(of: &DataType) -> bool {
 
 /// The type with `real[]` in place of every vector; `None` if it has no vector.
 pub fn as_arrays(of: &DataType) -> Option<DataType> {
-    let field = |field: &FieldRef| Some(Arc::new(Field::clone(field).with_data_type(as_arrays(field.data_type())?)));
+    let field = |field: &FieldRef| {
+        Some(Arc::new(Field::clone(field).with_data_type(as_arrays(field.data_type())?)))
+    };
     match of {
-        DataType::LargeList(_) if is_vector(of) => Some(DataType::List(VectorType::Single.element())),
+        DataType::LargeList(_) if is_vector(of) => {
+            Some(DataType::List(VectorType::Single.element()))
+        }
         DataType::List(element) => field(element).map(DataType::List),
         DataType::Struct(fields) if fields.iter().any(|part| field(part).is_some()) => {
-            Some(DataType::Struct(fields.iter().map(|part| field(part).unwrap_or_else(|| part.clone())).collect()))
+            Some(DataType::Struct(
+                fields.iter().map(|part| field(part).unwrap_or_else(|| part.clone())).collect(),
+            ))
         }
         _ => None,
     }
@@ -119,7 +125,12 @@ impl VectorBuilder {
     /// The elements must be rounded for the type.
     pub fn finish_as(mut self, of: VectorType) -> LargeListArray {
         let values = Arc::new(Float32Array::from(self.values));
-        LargeListArray::new(of.element(), OffsetBuffer::new(self.ends.into()), values, self.valid.finish())
+        LargeListArray::new(
+            of.element(),
+            OffsetBuffer::new(self.ends.into()),
+            values,
+            self.valid.finish(),
+        )
     }
 }
 
@@ -139,7 +150,11 @@ pub fn check(values: &[f32]) -> Result<()> {
 
 /// Refuses a value for a column or a cast with another length.
 pub fn check_length(values: &[f32], dimensions: usize) -> Result<()> {
-    if values.len() == dimensions { Ok(()) } else { Err(wrong(format!("expected {dimensions} dimensions, not {}", values.len()))) }
+    if values.len() == dimensions {
+        Ok(())
+    } else {
+        Err(wrong(format!("expected {dimensions} dimensions, not {}", values.len())))
+    }
 }
 
 /// The error for an array with a NULL.
@@ -166,7 +181,9 @@ impl VectorType {
     /// `None` for other types.
     pub fn of(data_type: &DataType) -> Option<Self> {
         let DataType::LargeList(element) = data_type else { return None };
-        is_vector(data_type).then(|| if element.name() == half::ELEMENT { VectorType::Half } else { VectorType::Single })
+        is_vector(data_type).then(|| {
+            if element.name() == half::ELEMENT { VectorType::Half } else { VectorType::Single }
+        })
     }
 
     /// Its name in SQL.
@@ -183,7 +200,8 @@ impl VectorType {
     }
 
     fn element(self) -> FieldRef {
-        let name = if self == VectorType::Half { half::ELEMENT } else { Field::LIST_FIELD_DEFAULT_NAME };
+        let name =
+            if self == VectorType::Half { half::ELEMENT } else { Field::LIST_FIELD_DEFAULT_NAME };
         Arc::new(Field::new(name, DataType::Float32, true))
     }
 
@@ -204,9 +222,10 @@ impl VectorType {
         let name = self.name();
         match values.iter().find(|value| !value.is_finite()) {
             _ if values.is_empty() => Err(wrong(format!("{name} must have at least 1 dimension"))),
-            _ if values.len() > MAX_DIMENSIONS => {
-                Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("{name} cannot have more than {MAX_DIMENSIONS} dimensions")))
-            }
+            _ if values.len() > MAX_DIMENSIONS => Err(Error::user(
+                SqlState::LIMIT_EXCEEDED,
+                format!("{name} cannot have more than {MAX_DIMENSIONS} dimensions"),
+            )),
             Some(value) if value.is_nan() => Err(wrong(format!("NaN not allowed in {name}"))),
             Some(_) => Err(wrong(format!("infinite value not allowed in {name}"))),
             None => Ok(()),
@@ -215,16 +234,32 @@ impl VectorType {
 
     /// Refuses operands of different lengths.
     pub fn check_operands(self, a: &[f32], b: &[f32]) -> Result<()> {
-        if a.len() == b.len() { Ok(()) } else { Err(wrong(format!("different {} dimensions {} and {}", self.name(), a.len(), b.len()))) }
+        if a.len() == b.len() {
+            Ok(())
+        } else {
+            Err(wrong(format!("different {} dimensions {} and {}", self.name(), a.len(), b.len())))
+        }
     }
 
     /// Reads `[1, 2.5, 3e2]`.
     pub fn parse(self, text: &str) -> Result<Vec<f32>> {
-        let invalid = || Error::user(SqlState::INVALID_TEXT, format!("invalid input syntax for type {}: \"{text}\"", self.name()));
-        let inner = text.trim_ascii().strip_prefix('[').ok_or_else(|| invalid().with_detail("Vector contents must start with \"[\"."))?;
+        let invalid = || {
+            Error::user(
+                SqlState::INVALID_TEXT,
+                format!("invalid input syntax for type {}: \"{text}\"", self.name()),
+            )
+        };
+        let inner = text
+            .trim_ascii()
+            .strip_prefix('[')
+            .ok_or_else(|| invalid().with_detail("Vector contents must start with \"[\"."))?;
         let inner = inner.strip_suffix(']').ok_or_else(invalid)?.trim_ascii();
         let number = |digits: &str| match digits.parse().map(|value| self.round(value)) {
-            Ok(value) if value.is_infinite() && digits.bytes().any(|byte| byte.is_ascii_digit()) => Err(self.out_of_range(digits)),
+            Ok(value)
+                if value.is_infinite() && digits.bytes().any(|byte| byte.is_ascii_digit()) =>
+            {
+                Err(self.out_of_range(digits))
+            }
             parsed => parsed.map_err(|_| invalid()),
         };
         let parts = inner.split(',').take(if inner.is_empty() { 0 } else { MAX_DIMENSIONS + 1 });
@@ -238,10 +273,19 @@ impl VectorType {
             if elements.data_type().is_nested() {
                 return Err(wrong("array must be 1-D"));
             }
-            let reals = cast(&crate::conversion::cast(&elements, &DataType::Float64)?, &DataType::Float32)?;
-            let reals = Some(reals.as_primitive::<Float32Type>()).filter(|reals| reals.null_count() == 0).ok_or_else(null_element)?;
+            let reals =
+                cast(&crate::conversion::cast(&elements, &DataType::Float64)?, &DataType::Float32)?;
+            let reals = Some(reals.as_primitive::<Float32Type>())
+                .filter(|reals| reals.null_count() == 0)
+                .ok_or_else(null_element)?;
             self.fit(reals.values())
         };
-        Ok(self.column(arrays.as_list::<i32>().iter().map(|elements| elements.map(one).transpose()).collect::<Result<Vec<_>>>()?))
+        Ok(self.column(
+            arrays
+                .as_list::<i32>()
+                .iter()
+                .map(|elements| elements.map(one).transpose())
+                .collect::<Result<Vec<_>>>()?,
+        ))
     }
 }

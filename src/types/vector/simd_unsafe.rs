@@ -23,8 +23,12 @@ mod avx2 {
     pub(super) fn block_sum(term: DistanceTerm, a: &[[f32; 32]], b: &[[f32; 32]]) -> f32 {
         match term {
             DistanceTerm::Product => sum(a, b, |a, b| _mm256_mul_ps(a, b)),
-            DistanceTerm::SquaredDifference => sum(a, b, |a, b| _mm256_mul_ps(_mm256_sub_ps(a, b), _mm256_sub_ps(a, b))),
-            DistanceTerm::AbsoluteDifference => sum(a, b, |a, b| _mm256_andnot_ps(_mm256_set1_ps(-0.0), _mm256_sub_ps(a, b))),
+            DistanceTerm::SquaredDifference => {
+                sum(a, b, |a, b| _mm256_mul_ps(_mm256_sub_ps(a, b), _mm256_sub_ps(a, b)))
+            }
+            DistanceTerm::AbsoluteDifference => {
+                sum(a, b, |a, b| _mm256_andnot_ps(_mm256_set1_ps(-0.0), _mm256_sub_ps(a, b)))
+            }
         }
     }
 
@@ -35,11 +39,17 @@ mod avx2 {
         for (a, b) in a.iter().zip(b) {
             for (at, lane) in lanes.iter_mut().enumerate() {
                 // SAFETY: a block has 8 values from each of these offsets on, and the loads need no alignment.
-                let (a, b) = unsafe { (_mm256_loadu_ps(a.as_ptr().add(8 * at)), _mm256_loadu_ps(b.as_ptr().add(8 * at))) };
+                let (a, b) = unsafe {
+                    (
+                        _mm256_loadu_ps(a.as_ptr().add(8 * at)),
+                        _mm256_loadu_ps(b.as_ptr().add(8 * at)),
+                    )
+                };
                 *lane = _mm256_add_ps(*lane, term(a, b));
             }
         }
-        let eight = _mm256_add_ps(_mm256_add_ps(lanes[0], lanes[2]), _mm256_add_ps(lanes[1], lanes[3]));
+        let eight =
+            _mm256_add_ps(_mm256_add_ps(lanes[0], lanes[2]), _mm256_add_ps(lanes[1], lanes[3]));
         let four = _mm_add_ps(_mm256_castps256_ps128(eight), _mm256_extractf128_ps::<1>(eight));
         let two = _mm_add_ps(four, _mm_movehl_ps(four, four));
         _mm_cvtss_f32(_mm_add_ss(two, _mm_movehdup_ps(two)))

@@ -37,10 +37,15 @@ pub(super) struct GrpcChannel {
     sender: SendRequest<Bytes>,
 }
 
-async fn handshake(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<SendRequest<Bytes>, GrpcError> {
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> Result<SendRequest<Bytes>, GrpcError> {
     let mut builder = h2::client::Builder::new();
-    let (sender, connection) =
-        builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES).handshake(stream).await?;
+    let (sender, connection) = builder
+        .initial_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .handshake(stream)
+        .await?;
     // It ends with the sender and its streams.
     spawn::task("function server connection", connection);
     Ok(sender)
@@ -49,8 +54,12 @@ async fn handshake(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static)
 fn tls() -> Result<TlsConnector, GrpcError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let mut config = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let mut config = builder
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config).into())
 }
@@ -58,7 +67,10 @@ fn tls() -> Result<TlsConnector, GrpcError> {
 fn percent_decoded(mut text: &[u8]) -> String {
     let mut bytes = Vec::new();
     while let [first, rest @ ..] = text {
-        let escaped = rest.get(..2).filter(|_| *first == b'%').and_then(|hex| u8::from_str_radix(str::from_utf8(hex).ok()?, 16).ok());
+        let escaped = rest
+            .get(..2)
+            .filter(|_| *first == b'%')
+            .and_then(|hex| u8::from_str_radix(str::from_utf8(hex).ok()?, 16).ok());
         bytes.push(escaped.unwrap_or(*first));
         text = &rest[if escaped.is_some() { 2 } else { 0 }..];
     }
@@ -67,7 +79,9 @@ fn percent_decoded(mut text: &[u8]) -> String {
 
 fn status(headers: &HeaderMap) -> Option<Result<(), GrpcError>> {
     let code = headers.get("grpc-status")?.to_str().ok()?;
-    let message = headers.get("grpc-message").map_or_else(String::new, |message| percent_decoded(message.as_bytes()));
+    let message = headers
+        .get("grpc-message")
+        .map_or_else(String::new, |message| percent_decoded(message.as_bytes()));
     Some(match code {
         "0" => Ok(()),
         _ if !TRANSPORT_STATUSES.contains(&code) => Err(GrpcError::Handler(message)),
@@ -79,26 +93,40 @@ impl GrpcChannel {
     /// `url` has the scheme `http` or `https`.
     pub async fn connect(url: &str) -> Result<Self, GrpcError> {
         let uri: Uri = url.parse()?;
-        let (is_tls, host) = (uri.scheme_str() == Some("https"), uri.host().unwrap_or_default().trim_matches(['[', ']']));
-        let stream = TcpStream::connect((host, uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 }))).await?;
+        let (is_tls, host) = (
+            uri.scheme_str() == Some("https"),
+            uri.host().unwrap_or_default().trim_matches(['[', ']']),
+        );
+        let stream =
+            TcpStream::connect((host, uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 })))
+                .await?;
         stream.set_nodelay(true)?;
         let sender = match is_tls {
-            true => handshake(tls()?.connect(ServerName::try_from(host.to_owned())?, stream).await?).await?,
+            true => {
+                handshake(tls()?.connect(ServerName::try_from(host.to_owned())?, stream).await?)
+                    .await?
+            }
             false => handshake(stream).await?,
         };
         Ok(GrpcChannel { origin: url.trim_end_matches('/').to_owned(), sender })
     }
 
-    pub async fn call<R: Message + Default>(&self, method: &str, messages: &[impl Message]) -> Result<Vec<R>, GrpcError> {
+    pub async fn call<R: Message + Default>(
+        &self,
+        method: &str,
+        messages: &[impl Message],
+    ) -> Result<Vec<R>, GrpcError> {
         let mut body = Vec::new();
         for message in messages {
             body.put_u8(0);
             body.put_u32(u32::try_from(message.encoded_len())?);
             message.encode(&mut body)?;
         }
-        let request =
-            Request::post(format!("{}/{method}", self.origin)).header("content-type", "application/grpc").header("te", "trailers");
-        let (response, mut stream) = self.sender.clone().ready().await?.send_request(request.body(())?, false)?;
+        let request = Request::post(format!("{}/{method}", self.origin))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers");
+        let (response, mut stream) =
+            self.sender.clone().ready().await?.send_request(request.body(())?, false)?;
         stream.send_data(body.into(), true)?;
         let (head, mut body) = response.await?.into_parts();
         let mut received = Vec::new();
@@ -107,17 +135,24 @@ impl GrpcChannel {
                 body.flow_control().release_capacity(piece.len())?;
                 received.extend_from_slice(&piece);
                 if received.len() > MAX_RESPONSE_BYTES {
-                    return Err(GrpcError::Handler(format!("its results are larger than {} MiB", MAX_RESPONSE_BYTES >> 20)));
+                    return Err(GrpcError::Handler(format!(
+                        "its results are larger than {} MiB",
+                        MAX_RESPONSE_BYTES >> 20
+                    )));
                 }
             }
-            let missing = || GrpcError::Transport(format!("it answers {} without a gRPC status", head.status));
+            let missing = || {
+                GrpcError::Transport(format!("it answers {} without a gRPC status", head.status))
+            };
             body.trailers().await?.as_ref().and_then(status).ok_or_else(missing)??;
         }
         let (mut rest, mut replies) = (Bytes::from(received), Vec::new());
         while rest.has_remaining() {
             let (is_compressed, length) = (rest.try_get_u8()? != 0, rest.try_get_u32()? as usize);
             if is_compressed || length > rest.len() {
-                return Err(GrpcError::Transport("it sends a compressed or truncated message".into()));
+                return Err(GrpcError::Transport(
+                    "it sends a compressed or truncated message".into(),
+                ));
             }
             replies.push(R::decode(rest.split_to(length))?);
         }

@@ -78,17 +78,27 @@ impl JavaScriptThread {
         let deadline = clock::now() + GRACE;
         while has_abandoned_threads(routine) {
             if clock::now() > deadline {
-                return Err(runtime::unavailable(routine, "earlier calls are still inside a built-in function that cannot be interrupted"));
+                return Err(runtime::unavailable(
+                    routine,
+                    "earlier calls are still inside a built-in function that cannot be interrupted",
+                ));
             }
             clock::sleep(WATCH_INTERVAL / 20).await;
         }
         let ((requests, received), (loaded, reply)) = (mpsc::channel(), oneshot::channel());
-        let thread = JavaScriptThread { routine: routine.clone(), requests, control: Arc::default() };
+        let thread =
+            JavaScriptThread { routine: routine.clone(), requests, control: Arc::default() };
         let (own, control) = (routine.clone(), thread.control.clone());
         let started =
-            eddyline_env::spawn::thread_with_stack("javascript", THREAD_STACK_BYTES, move || run(&own, &control, loaded, &received));
+            eddyline_env::spawn::thread_with_stack("javascript", THREAD_STACK_BYTES, move || {
+                run(&own, &control, loaded, &received)
+            });
         started.map_err(|error| runtime::unavailable(routine, &format!("no thread: {error}")))?;
-        thread.wait(reply, &CallProgress::default()).await.and_then(|loaded| loaded).map_err(|error| runtime::while_loading(&error))?;
+        thread
+            .wait(reply, &CallProgress::default())
+            .await
+            .and_then(|loaded| loaded)
+            .map_err(|error| runtime::while_loading(&error))?;
         Ok(thread)
     }
 
@@ -112,7 +122,9 @@ impl JavaScriptThread {
 impl Drop for JavaScriptThread {
     fn drop(&mut self) {
         // One that does not stop then gets only idle time.
-        if let Some(thread) = self.control.thread.get().filter(|_| Arc::strong_count(&self.control) > 1) {
+        if let Some(thread) =
+            self.control.thread.get().filter(|_| Arc::strong_count(&self.control) > 1)
+        {
             let _ = rustix::process::setpriority_process(Some(*thread), LOWEST_PRIORITY);
         }
         self.control.is_dropped.store(true, Ordering::Relaxed);
@@ -124,14 +136,26 @@ impl Drop for JavaScriptThread {
 impl FunctionRuntime for JavaScriptThread {
     async fn call(&mut self, batch: Batch<'_>) -> Result<BatchOutcome> {
         let (reply, received) = oneshot::channel();
-        let request = ScriptRequest { arguments: batch.arguments.to_vec(), rows: batch.rows, policy: batch.policy, reply };
-        self.requests.send(request).map_err(|_| runtime::unavailable(&self.routine, "its thread has ended"))?;
-        self.wait(received, batch.progress).await.unwrap_or_else(|error| Ok(BatchOutcome::Stopped(error)))
+        let request = ScriptRequest {
+            arguments: batch.arguments.to_vec(),
+            rows: batch.rows,
+            policy: batch.policy,
+            reply,
+        };
+        self.requests
+            .send(request)
+            .map_err(|_| runtime::unavailable(&self.routine, "its thread has ended"))?;
+        self.wait(received, batch.progress)
+            .await
+            .unwrap_or_else(|error| Ok(BatchOutcome::Stopped(error)))
     }
 }
 
 /// An engine with the function's limits, and a flag that it sets when it interrupts a call.
-fn engine(routine: &Routine, control: &Arc<ScriptControl>) -> rquickjs::Result<(Context, Rc<Cell<bool>>)> {
+fn engine(
+    routine: &Routine,
+    control: &Arc<ScriptControl>,
+) -> rquickjs::Result<(Context, Rc<Cell<bool>>)> {
     let (engine, is_interrupted) = (Runtime::new()?, Rc::new(Cell::new(false)));
     engine.set_memory_limit(routine.definition.memory_bytes as usize);
     engine.set_max_stack_size(SCRIPT_STACK_BYTES);
@@ -142,16 +166,29 @@ fn engine(routine: &Routine, control: &Arc<ScriptControl>) -> rquickjs::Result<(
         if steps != seen {
             (seen, since) = (steps, clock::now());
         }
-        flag.set(flag.get() || clock::now() > since + timeout || control.is_dropped.load(Ordering::Relaxed));
+        flag.set(
+            flag.get()
+                || clock::now() > since + timeout
+                || control.is_dropped.load(Ordering::Relaxed),
+        );
         flag.get()
     })));
     Ok((Context::full(&engine)?, is_interrupted))
 }
 
-fn run(routine: &Routine, control: &Arc<ScriptControl>, loaded: oneshot::Sender<Result<()>>, requests: &mpsc::Receiver<ScriptRequest>) {
-    let thread = std::fs::read_link("/proc/thread-self").ok().and_then(|path| Pid::from_raw(path.file_name()?.to_str()?.parse().ok()?));
+fn run(
+    routine: &Routine,
+    control: &Arc<ScriptControl>,
+    loaded: oneshot::Sender<Result<()>>,
+    requests: &mpsc::Receiver<ScriptRequest>,
+) {
+    let thread = std::fs::read_link("/proc/thread-self")
+        .ok()
+        .and_then(|path| Pid::from_raw(path.file_name()?.to_str()?.parse().ok()?));
     thread.into_iter().for_each(|thread| _ = control.thread.set(thread));
-    let Ok((context, is_interrupted)) = engine(routine, control) else { return drop(loaded.send(Err(runtime::memory_limit(routine)))) };
+    let Ok((context, is_interrupted)) = engine(routine, control) else {
+        return drop(loaded.send(Err(runtime::memory_limit(routine))));
+    };
     context.with(|ctx| {
         let script = Script { ctx, routine, control, is_interrupted };
         let (function, intrinsics) = match script.load() {
@@ -171,22 +208,41 @@ fn run(routine: &Routine, control: &Arc<ScriptControl>, loaded: oneshot::Sender<
 fn module_source(routine: &Routine) -> String {
     let Routine { function, definition, .. } = routine;
     let (name, body) = (&function.name, &function.body);
-    let exported = |alias: &str, name: &str| format!("{alias}: typeof {name} === 'function' ? {name} : undefined");
+    let exported = |alias: &str, name: &str| {
+        format!("{alias}: typeof {name} === 'function' ? {name} : undefined")
+    };
     if definition.is_aggregate {
-        let all = ["create_state", "accumulate", "retract", "finish"].map(|name| exported(name, name));
+        let all =
+            ["create_state", "accumulate", "retract", "finish"].map(|name| exported(name, name));
         return format!("{body}\n;export const eddyline_exports = {{ {} }};", all.join(", "));
     }
     let is_declaration = |line: &str| {
-        let rest = line.trim_start().strip_prefix("function").map(|rest| rest.trim_start_matches([' ', '*']));
-        rest.and_then(|rest| rest.strip_prefix(name.as_str())).is_some_and(|rest| rest.trim_start().starts_with('('))
+        let rest = line
+            .trim_start()
+            .strip_prefix("function")
+            .map(|rest| rest.trim_start_matches([' ', '*']));
+        rest.and_then(|rest| rest.strip_prefix(name.as_str()))
+            .is_some_and(|rest| rest.trim_start().starts_with('('))
     };
     let is_export = |statement: &str| statement.trim_start().starts_with("export ");
-    if body.split(['\n', ';', '}']).any(is_export) || body.lines().any(is_declaration) && body.trim_end().ends_with('}') {
-        return format!("{body}\n;export const eddyline_exports = {{ {} }};", exported("main", name));
+    if body.split(['\n', ';', '}']).any(is_export)
+        || body.lines().any(is_declaration) && body.trim_end().ends_with('}')
+    {
+        return format!(
+            "{body}\n;export const eddyline_exports = {{ {} }};",
+            exported("main", name)
+        );
     }
-    let parameters = function.arguments.iter().enumerate().map(|(at, one)| one.name.clone().unwrap_or_else(|| format!("${}", at + 1)));
+    let parameters = function
+        .arguments
+        .iter()
+        .enumerate()
+        .map(|(at, one)| one.name.clone().unwrap_or_else(|| format!("${}", at + 1)));
     let star = if routine.kind() == "table" { "*" } else { "" };
-    format!("export const eddyline_exports = {{ main: function{star} ({}) {{ {body}\n}} }};", Vec::from_iter(parameters).join(", "))
+    format!(
+        "export const eddyline_exports = {{ main: function{star} ({}) {{ {body}\n}} }};",
+        Vec::from_iter(parameters).join(", ")
+    )
 }
 
 struct Script<'a, 'js> {
@@ -200,8 +256,12 @@ impl<'js> Script<'_, 'js> {
     fn load(&self) -> rquickjs::Result<(Function<'js>, Intrinsics<'js>)> {
         let prelude: Object<'js> = self.ctx.eval(include_str!("prelude.js"))?;
         let intrinsics = Intrinsics::of(&prelude)?;
-        let (module, evaluated) =
-            Module::declare(self.ctx.clone(), self.routine.function.name.as_str(), module_source(self.routine))?.eval()?;
+        let (module, evaluated) = Module::declare(
+            self.ctx.clone(),
+            self.routine.function.name.as_str(),
+            module_source(self.routine),
+        )?
+        .eval()?;
         evaluated.finish::<()>()?;
         let control = self.control.clone();
         let step = Function::new(self.ctx.clone(), move || control.step())?;
@@ -222,43 +282,76 @@ impl<'js> Script<'_, 'js> {
         if self.is_interrupted.get() {
             return (runtime::time_limit(self.routine), true);
         }
-        let text = |value: &Value<'js>| value.get::<rquickjs::Coerced<String>>().map(|text| text.0).unwrap_or_default();
+        let text = |value: &Value<'js>| {
+            value.get::<rquickjs::Coerced<String>>().map(|text| text.0).unwrap_or_default()
+        };
         let (message, stack) = match error {
-            ConversionError::Mismatch(what) => return (runtime::failure(self.routine, &what), false),
+            ConversionError::Mismatch(what) => {
+                return (runtime::failure(self.routine, &what), false);
+            }
             ConversionError::TooLarge | ConversionError::Engine(rquickjs::Error::Allocation) => {
                 return (runtime::memory_limit(self.routine), true);
             }
-            ConversionError::Engine(rquickjs::Error::Exception) => (text(&thrown), thrown.as_exception().and_then(|error| error.stack())),
+            ConversionError::Engine(rquickjs::Error::Exception) => {
+                (text(&thrown), thrown.as_exception().and_then(|error| error.stack()))
+            }
             ConversionError::Engine(other) => (other.to_string(), None),
         };
         // Without memory for an error object, the engine throws null.
         if message.ends_with("out of memory") || thrown.is_null() {
             let error = runtime::memory_limit(self.routine);
-            return (if thrown.is_null() { error.with_detail("A function that throws null gets this error too.") } else { error }, true);
+            return (
+                if thrown.is_null() {
+                    error.with_detail("A function that throws null gets this error too.")
+                } else {
+                    error
+                },
+                true,
+            );
         }
-        let frames = stack.iter().flat_map(|stack| stack.lines()).filter(|frame| !frame.contains("eval_script"));
+        let frames = stack
+            .iter()
+            .flat_map(|stack| stack.lines())
+            .filter(|frame| !frame.contains("eval_script"));
         (
-            runtime::traced_failure(self.routine, &format!("failed: {message}"), &Vec::from_iter(frames).join("\n")),
+            runtime::traced_failure(
+                self.routine,
+                &format!("failed: {message}"),
+                &Vec::from_iter(frames).join("\n"),
+            ),
             self.is_interrupted.get(),
         )
     }
 
-    fn serve(&self, function: &Function<'js>, intrinsics: &Intrinsics<'js>, request: &ScriptRequest) -> Result<BatchOutcome> {
-        let columns = request.arguments.iter().map(ArgumentColumn::new).collect::<Result<Vec<_>>>()?;
+    fn serve(
+        &self,
+        function: &Function<'js>,
+        intrinsics: &Intrinsics<'js>,
+        request: &ScriptRequest,
+    ) -> Result<BatchOutcome> {
+        let columns =
+            request.arguments.iter().map(ArgumentColumn::new).collect::<Result<Vec<_>>>()?;
         let mut reader = ResultReader::new(self.routine, intrinsics);
         let mut whole = None;
         if self.routine.definition.is_batched {
             self.control.step();
             whole = match self.call_by_column(function, intrinsics, &columns, request.rows) {
                 Ok(results) => Some(results),
-                Err(ConversionError::Mismatch(what)) => return Ok(BatchOutcome::Rejected(runtime::failure(self.routine, &what))),
+                Err(ConversionError::Mismatch(what)) => {
+                    return Ok(BatchOutcome::Rejected(runtime::failure(self.routine, &what)));
+                }
                 Err(error) => {
                     let (error, is_stopped) = self.failure(error);
-                    return Ok(if is_stopped { BatchOutcome::Stopped(error) } else { BatchOutcome::Thrown(error) });
+                    return Ok(if is_stopped {
+                        BatchOutcome::Stopped(error)
+                    } else {
+                        BatchOutcome::Thrown(error)
+                    });
                 }
             };
         }
-        let (mut results, mut errors, mut is_stopped) = (Vec::with_capacity(request.rows), Vec::new(), false);
+        let (mut results, mut errors, mut is_stopped) =
+            (Vec::with_capacity(request.rows), Vec::new(), false);
         for row in 0..request.rows {
             self.control.step();
             let value = match &whole {
@@ -281,7 +374,10 @@ impl<'js> Script<'_, 'js> {
                 break;
             }
         }
-        Ok(BatchOutcome::Rows { results: wire::results(self.routine, &reader.column(results)?, errors)?, is_stopped })
+        Ok(BatchOutcome::Rows {
+            results: wire::results(self.routine, &reader.column(results)?, errors)?,
+            is_stopped,
+        })
     }
 
     fn call_by_row(
@@ -291,12 +387,19 @@ impl<'js> Script<'_, 'js> {
         columns: &[ArgumentColumn],
         row: usize,
     ) -> Result<Value<'js>, ConversionError> {
-        if let Some((elements, rows)) = columns.first().filter(|_| self.routine.kind() == "aggregate").and_then(|group| group.elements(row))
+        if let Some((elements, rows)) = columns
+            .first()
+            .filter(|_| self.routine.kind() == "aggregate")
+            .and_then(|group| group.elements(row))
         {
             let mut start = rows.start;
             loop {
                 let end = rows.end.min(start + GROUP_PART_ROWS);
-                let value = function.call((elements.array(&self.ctx, intrinsics, start..end)?, start == rows.start, end == rows.end))?;
+                let value = function.call((
+                    elements.array(&self.ctx, intrinsics, start..end)?,
+                    start == rows.start,
+                    end == rows.end,
+                ))?;
                 if end == rows.end {
                     return Ok(value);
                 }
@@ -325,7 +428,9 @@ impl<'js> Script<'_, 'js> {
         let array = results.as_array().ok_or_else(|| values::mismatch(&results, "an array"))?;
         match values::length(array)? {
             length if length == rows => Ok(array.clone()),
-            length => Err(ConversionError::Mismatch(format!("returned {length} values for {rows} rows"))),
+            length => {
+                Err(ConversionError::Mismatch(format!("returned {length} values for {rows} rows")))
+            }
         }
     }
 }

@@ -39,14 +39,24 @@ pub(crate) struct PythonWorker {
 fn command(program: &str) -> Command {
     let mut command = Command::new(program);
     // The server's settings hold its keys.
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("EDDYLINE_")) {
+    for (name, _) in
+        std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("EDDYLINE_"))
+    {
         command.env_remove(name);
     }
     // Workers run in parallel already. Thread pools and Arrow's own allocator would reserve much of the memory limit.
-    for (name, value) in [("OMP_NUM_THREADS", "1"), ("OPENBLAS_NUM_THREADS", "1"), ("ARROW_DEFAULT_MEMORY_POOL", "system")] {
+    for (name, value) in [
+        ("OMP_NUM_THREADS", "1"),
+        ("OPENBLAS_NUM_THREADS", "1"),
+        ("ARROW_DEFAULT_MEMORY_POOL", "system"),
+    ] {
         command.env(name, std::env::var_os(name).unwrap_or(value.into()));
     }
-    command.args(["-c", include_str!("worker.py")]).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+    command
+        .args(["-c", include_str!("worker.py")])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true);
     command
 }
 
@@ -57,16 +67,35 @@ impl PythonWorker {
             runtime::unavailable(routine, &format!("the interpreter {program} {why}"))
                 .with_hint("Start every node with --python set to an interpreter that has pyarrow.")
         };
-        let mut process = command(program).spawn().map_err(|error| absent(&format!("does not start: {error}")))?;
-        let (input, output) = process.stdin.take().zip(process.stdout.take()).ok_or_else(|| Error::internal("a worker has no pipes"))?;
-        let mut worker = PythonWorker { routine: routine.clone(), process, input, output: BufReader::with_capacity(1 << 16, output) };
+        let mut process = command(program)
+            .spawn()
+            .map_err(|error| absent(&format!("does not start: {error}")))?;
+        let (input, output) = process
+            .stdin
+            .take()
+            .zip(process.stdout.take())
+            .ok_or_else(|| Error::internal("a worker has no pipes"))?;
+        let mut worker = PythonWorker {
+            routine: routine.clone(),
+            process,
+            input,
+            output: BufReader::with_capacity(1 << 16, output),
+        };
         let limit = routine.timeout().max(LOAD_TIMEOUT);
         match clock::timeout(limit, worker.load()).await {
             Some(Ok((b'L', _))) => Ok(worker),
             Some(Ok((b'A', _))) => Err(absent("cannot import pyarrow")),
-            Some(Ok((_, message))) => Err(runtime::while_loading(&worker.failure(&String::from_utf8_lossy(&message)))),
-            Some(Err(_)) => Err(absent(&format!("ended while it loaded the function ({})", worker.exit_status().await))),
-            None => Err(runtime::while_loading(&runtime::failure(routine, &format!("did not load within {} s", limit.as_secs())))),
+            Some(Ok((_, message))) => {
+                Err(runtime::while_loading(&worker.failure(&String::from_utf8_lossy(&message))))
+            }
+            Some(Err(_)) => Err(absent(&format!(
+                "ended while it loaded the function ({})",
+                worker.exit_status().await
+            ))),
+            None => Err(runtime::while_loading(&runtime::failure(
+                routine,
+                &format!("did not load within {} s", limit.as_secs()),
+            ))),
         }
     }
 
@@ -81,7 +110,8 @@ impl PythonWorker {
             "timeout": self.routine.timeout().as_secs_f64(),
             "memory": definition.memory_bytes,
         });
-        let result = wire::encode(&[new_empty_array(&self.routine.result_type())], 0).map_err(io::Error::other)?;
+        let result = wire::encode(&[new_empty_array(&self.routine.result_type())], 0)
+            .map_err(io::Error::other)?;
         // A worker without pyarrow may have answered and ended already.
         let _ = self.send(b'D', description.to_string().as_bytes()).await;
         let _ = self.send(b'T', &result).await;
@@ -101,7 +131,10 @@ impl PythonWorker {
     }
 
     async fn exit_status(&mut self) -> String {
-        clock::timeout(GRACE, self.process.wait()).await.and_then(|status| Some(status.ok()?.to_string())).unwrap_or("no status".into())
+        clock::timeout(GRACE, self.process.wait())
+            .await
+            .and_then(|status| Some(status.ok()?.to_string()))
+            .unwrap_or("no status".into())
     }
 
     /// The worker's text has what follows the function's name, and then the traceback.
@@ -115,9 +148,18 @@ impl PythonWorker {
 
     fn rows(&self, stream: &[u8], is_stopped: bool) -> Result<BatchOutcome> {
         let batch = wire::decode(stream)?;
-        let texts = batch.columns().get(1).and_then(|errors| errors.as_string_opt::<i32>()).into_iter().flatten();
-        let errors = texts.enumerate().filter_map(|(row, text)| Some((row, self.failure(text?)))).collect();
-        Ok(BatchOutcome::Rows { results: wire::results(&self.routine, batch.column(0), errors)?, is_stopped })
+        let texts = batch
+            .columns()
+            .get(1)
+            .and_then(|errors| errors.as_string_opt::<i32>())
+            .into_iter()
+            .flatten();
+        let errors =
+            texts.enumerate().filter_map(|(row, text)| Some((row, self.failure(text?)))).collect();
+        Ok(BatchOutcome::Rows {
+            results: wire::results(&self.routine, batch.column(0), errors)?,
+            is_stopped,
+        })
     }
 }
 
@@ -128,7 +170,9 @@ impl FunctionRuntime for PythonWorker {
         let limit = self.routine.timeout() + GRACE;
         let request = match wire::encode(batch.arguments, batch.rows) {
             Ok(request) => request,
-            Err(error) => return Ok(BatchOutcome::Thrown(runtime::failure(&self.routine, error.message()))),
+            Err(error) => {
+                return Ok(BatchOutcome::Thrown(runtime::failure(&self.routine, error.message())));
+            }
         };
         if !matches!(clock::timeout(limit, self.send(kind, &request)).await, Some(Ok(()))) {
             return Err(runtime::unavailable(&self.routine, "its worker takes no input"));
@@ -138,7 +182,10 @@ impl FunctionRuntime for PythonWorker {
                 Some(Ok(message)) => message,
                 Some(Err(_)) => {
                     let status = self.exit_status().await;
-                    return Ok(BatchOutcome::Crashed(runtime::failure(&self.routine, &format!("crashed its worker ({status})"))));
+                    return Ok(BatchOutcome::Crashed(runtime::failure(
+                        &self.routine,
+                        &format!("crashed its worker ({status})"),
+                    )));
                 }
                 None => return Ok(BatchOutcome::Stopped(runtime::time_limit(&self.routine))),
             };

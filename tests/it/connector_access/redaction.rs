@@ -10,9 +10,19 @@ use tokio_postgres::Client;
 
 /// The response body for a user whose password is its name.
 fn request_as(server: &TestServer, user: &str, path: &str, sql: Option<&str>) -> String {
-    let credentials = format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(format!("{user}:{user}")));
+    let credentials = format!(
+        "Basic {}",
+        base64::engine::general_purpose::STANDARD.encode(format!("{user}:{user}"))
+    );
     let body = sql.map(|sql| serde_json::json!({ "sql": sql }));
-    request_with(&server.http, if sql.is_some() { "POST" } else { "GET" }, path, &[("authorization", &credentials)], body.as_ref()).body
+    request_with(
+        &server.http,
+        if sql.is_some() { "POST" } else { "GET" },
+        path,
+        &[("authorization", &credentials)],
+        body.as_ref(),
+    )
+    .body
 }
 
 /// Fails if a text has the marker: as text, or as the digits of its bytes.
@@ -21,7 +31,9 @@ fn assert_clean(what: &str, text: &str) {
     let hexadecimal: String = MARKER.bytes().map(|byte| format!("{byte:02x}")).collect();
     let text = text.to_lowercase();
     for form in [MARKER.to_lowercase(), hexadecimal, decimal.join(","), decimal.join(", ")] {
-        let found = text.find(&form).map(|at| &text[text.floor_char_boundary(at.saturating_sub(300))..at + form.len()]);
+        let found = text
+            .find(&form)
+            .map(|at| &text[text.floor_char_boundary(at.saturating_sub(300))..at + form.len()]);
         assert!(found.is_none(), "{what} shows a credential: {found:?}");
     }
 }
@@ -30,14 +42,20 @@ fn assert_clean(what: &str, text: &str) {
 async fn answer(client: &Client, sql: &str) -> String {
     match client.simple_query(sql).await {
         Ok(messages) => {
-            let cells = |row: &tokio_postgres::SimpleQueryRow| (0..row.len()).filter_map(|at| row.get(at)).collect::<Vec<_>>().join("|");
+            let cells = |row: &tokio_postgres::SimpleQueryRow| {
+                (0..row.len()).filter_map(|at| row.get(at)).collect::<Vec<_>>().join("|")
+            };
             let found = messages.iter().filter_map(|message| match message {
                 tokio_postgres::SimpleQueryMessage::Row(row) => Some(cells(row)),
                 _ => None,
             });
             found.collect::<Vec<_>>().join("\n")
         }
-        Err(error) => format!("{} {:?}", error_text(&error), error.as_db_error().and_then(|error| error.hint())),
+        Err(error) => format!(
+            "{} {:?}",
+            error_text(&error),
+            error.as_db_error().and_then(|error| error.hint())
+        ),
     }
 }
 
@@ -46,11 +64,19 @@ fn marked_options(address: &str) -> Vec<(String, String)> {
     let values = |of: OptionType| match of {
         OptionType::Secret => vec![MARKER.to_owned()],
         OptionType::Url(_) => vec![format!("x://a:{MARKER}@{address}/?token={MARKER}")],
-        OptionType::Location => vec![format!("s3://b/?endpoint=http://{address}&secret_access_key={MARKER}&session_token={MARKER}")],
-        OptionType::Text | OptionType::Integer | OptionType::Boolean | OptionType::Duration | OptionType::File => Vec::new(),
+        OptionType::Location => vec![format!(
+            "s3://b/?endpoint=http://{address}&secret_access_key={MARKER}&session_token={MARKER}"
+        )],
+        OptionType::Text
+        | OptionType::Integer
+        | OptionType::Boolean
+        | OptionType::Duration
+        | OptionType::File => Vec::new(),
     };
     let name = |name: &str| if name.ends_with('.') { format!("{name}x") } else { name.to_owned() };
-    let declared = options::all().flat_map(|option| values(option.value).into_iter().map(move |value| (name(option.name), value)));
+    let declared = options::all().flat_map(|option| {
+        values(option.value).into_iter().map(move |value| (name(option.name), value))
+    });
     declared.chain([("pasword".to_owned(), MARKER.to_owned())]).collect()
 }
 
@@ -64,7 +90,10 @@ async fn no_credential_is_shown_anywhere() {
     let web = Mock::refusing();
     let redis = Mock::redis();
     let url = format!("http://a:{MARKER}@{}/in?token={MARKER}", web.address);
-    let model = format!("{{\"api_base\": \"http://{}\", \"model\": \"m\", \"api_key\": \"{MARKER}\"}}", web.address);
+    let model = format!(
+        "{{\"api_base\": \"http://{}\", \"model\": \"m\", \"api_key\": \"{MARKER}\"}}",
+        web.address
+    );
     let relations = [
         (
             "SINK",
@@ -73,7 +102,11 @@ async fn no_credential_is_shown_anywhere() {
                 "AS SELECT * FROM t WHERE id > 0 WITH (connector = 'http', type = 'debezium', url = '{url}', http.header.x = '{MARKER}', signature.secret = '{MARKER}')"
             ),
         ),
-        ("SINK", "sealed", "FROM t WITH (connector = 'http', type = 'debezium', url = SECRET address)".to_owned()),
+        (
+            "SINK",
+            "sealed",
+            "FROM t WITH (connector = 'http', type = 'debezium', url = SECRET address)".to_owned(),
+        ),
         (
             "SINK",
             "cache",
@@ -91,10 +124,25 @@ async fn no_credential_is_shown_anywhere() {
             ),
         ),
         ("MATERIALIZED VIEW", "from_bucket", "AS SELECT * FROM bucket".to_owned()),
-        ("TABLE", "hook", format!("(a int) WITH (connector = 'webhook', signature.header = 'x', signature.secret = $${MARKER}$$)")),
+        (
+            "TABLE",
+            "hook",
+            format!(
+                "(a int) WITH (connector = 'webhook', signature.header = 'x', signature.secret = $${MARKER}$$)"
+            ),
+        ),
         ("VIEW", "plain", format!("AS SELECT openai_embedding('{model}', 'a') AS v")),
-        ("MATERIALIZED VIEW", "embedded", format!("AS SELECT id, openai_embedding('{model}', body) AS v FROM t")),
-        ("MATERIALIZED VIEW", "connected", "AS SELECT id, openai_embedding('{\"connection\": \"model\"}', body) AS v FROM t".to_owned()),
+        (
+            "MATERIALIZED VIEW",
+            "embedded",
+            format!("AS SELECT id, openai_embedding('{model}', body) AS v FROM t"),
+        ),
+        (
+            "MATERIALIZED VIEW",
+            "connected",
+            "AS SELECT id, openai_embedding('{\"connection\": \"model\"}', body) AS v FROM t"
+                .to_owned(),
+        ),
     ];
     run(&root, &format!("CREATE SECRET address AS '{url}'")).await;
     run(&root, &format!("CREATE CONNECTION model WITH (api_base = 'http://{}', model = 'm', api_key = '{MARKER}')", web.address)).await;
@@ -103,21 +151,37 @@ async fn no_credential_is_shown_anywhere() {
         run(&root, &format!("CREATE {kind} {name} {rest}")).await;
     }
     run(&root, &format!("ALTER SINK cache SET redis.password TO '{MARKER}'")).await;
-    run(&root, "GRANT SELECT ON ALL TABLES IN SCHEMA public TO u; GRANT USAGE ON CONNECTION model TO u").await;
-    until(&root, "SELECT count(last_error) FROM eddy_catalog.sinks WHERE name IN ('web', 'sealed')", |rows| rows == [["2"]]).await;
+    run(
+        &root,
+        "GRANT SELECT ON ALL TABLES IN SCHEMA public TO u; GRANT USAGE ON CONNECTION model TO u",
+    )
+    .await;
+    until(
+        &root,
+        "SELECT count(last_error) FROM eddy_catalog.sinks WHERE name IN ('web', 'sealed')",
+        |rows| rows == [["2"]],
+    )
+    .await;
     until(&root, "SELECT count(reason) FROM eddy_catalog.jobs WHERE name IN ('from_bucket', 'embedded', 'connected')", |rows| {
         rows == [["3"]]
     })
     .await;
-    assert!(web.received().contains(MARKER) && redis.received().contains(MARKER), "the credentials are in use");
+    assert!(
+        web.received().contains(MARKER) && redis.received().contains(MARKER),
+        "the credentials are in use"
+    );
 
     // The answers to statements that have credentials themselves. They also go to the audit log.
     for (at, (name, value)) in marked_options(&web.address).iter().enumerate() {
         for sql in [
             format!("CREATE CONNECTION c{at} WITH ({name} = '{value}')"),
-            format!("CREATE SOURCE u.s (a int) WITH (connector = 'datagen') FORMAT PLAIN ENCODE JSON ({name} = E'{value}')"),
+            format!(
+                "CREATE SOURCE u.s (a int) WITH (connector = 'datagen') FORMAT PLAIN ENCODE JSON ({name} = E'{value}')"
+            ),
             format!("ALTER SINK cache SET {name} TO '{value}'"),
-            format!("EXPLAIN CREATE SINK s FROM t WITH (connector = 'blackhole', {name} = '{value}')"),
+            format!(
+                "EXPLAIN CREATE SINK s FROM t WITH (connector = 'blackhole', {name} = '{value}')"
+            ),
             format!("CREATE SINK s FROM t WITH ({name} '{value}')"),
             format!("SELECT 1; CRATE SINK s FROM t WITH (connector = 'http', {name} = '{value}"),
         ] {
@@ -171,8 +235,15 @@ async fn no_credential_is_shown_anywhere() {
         "information_schema.views",
         "information_schema.routines",
     ];
-    statements
-        .extend(rows(&root, tables).await.concat().iter().map(String::as_str).chain(more).map(|table| format!("SELECT * FROM {table}")));
+    statements.extend(
+        rows(&root, tables)
+            .await
+            .concat()
+            .iter()
+            .map(String::as_str)
+            .chain(more)
+            .map(|table| format!("SELECT * FROM {table}")),
+    );
     // It stays this session's last statement.
     let idle = login(&server, "u", "u").await.expect("logs in");
     run(&idle, &format!("CREATE CONNECTION idle WITH (password = '{MARKER}')")).await;
@@ -180,14 +251,33 @@ async fn no_credential_is_shown_anywhere() {
         for sql in &statements {
             assert_clean(sql, &answer(client, sql).await);
         }
-        let families =
-            ["tables", "sources", "sinks", "views", "jobs", "errors", "tables/hook", "sources/bucket", "sinks/web", "views/embedded"];
-        for path in families.map(|family| format!("/v1/{family}")).iter().map(String::as_str).chain(["/metrics"]) {
+        let families = [
+            "tables",
+            "sources",
+            "sinks",
+            "views",
+            "jobs",
+            "errors",
+            "tables/hook",
+            "sources/bucket",
+            "sinks/web",
+            "views/embedded",
+        ];
+        for path in families
+            .map(|family| format!("/v1/{family}"))
+            .iter()
+            .map(String::as_str)
+            .chain(["/metrics"])
+        {
             assert_clean(path, &request_as(&server, name, path, None));
         }
         let file = dir.path().join("diagnosis.json");
         let login_url = format!("postgres://{name}:{name}@{}/dev", server.pg);
-        let done = program().args(["ctl", "diagnose"]).arg(&file).args(["--url", &login_url, "--http", &server.http]).output();
+        let done = program()
+            .args(["ctl", "diagnose"])
+            .arg(&file)
+            .args(["--url", &login_url, "--http", &server.http])
+            .output();
         assert!(done.expect("it runs").status.success());
         assert_clean("the diagnosis", &std::fs::read_to_string(file).expect("written"));
     }
@@ -195,7 +285,10 @@ async fn no_credential_is_shown_anywhere() {
     assert!(log.contains("ALTER SINK cache SET redis.password TO '***'"), "statements are logged");
     assert_clean("the log", &log);
     let shown = answer(&root, "SHOW CREATE SINK web").await;
-    assert!(shown.contains(&format!("url = 'http://a:***@{}/in?token=***'", web.address)), "{shown}");
+    assert!(
+        shown.contains(&format!("url = 'http://a:***@{}/in?token=***'", web.address)),
+        "{shown}"
+    );
 }
 
 #[tokio::test]

@@ -71,7 +71,9 @@ pub struct ViewGenerator {
 impl ViewGenerator {
     /// The same seed gives the same statements.
     pub fn new(seed: u64) -> Self {
-        let columns = |names: &[(&str, ValueKind)]| names.iter().map(|(n, t)| ((*n).to_owned(), *t)).collect();
+        let columns = |names: &[(&str, ValueKind)]| {
+            names.iter().map(|(n, t)| ((*n).to_owned(), *t)).collect()
+        };
         let tables = vec![
             InputRelation {
                 name: format!("s{seed}_t1"),
@@ -128,15 +130,25 @@ impl ViewGenerator {
     pub fn tables(&self) -> Vec<String> {
         let s = self.seed;
         vec![
-            format!("CREATE TABLE s{s}_t1 (id INT PRIMARY KEY, a INT, b BIGINT, s VARCHAR, x DOUBLE PRECISION, at TIMESTAMP)"),
-            format!("CREATE TABLE s{s}_t2 (id INT, k INT, f BOOLEAN, s VARCHAR, j JSONB, u UUID, PRIMARY KEY (id, k))"),
-            format!("CREATE TABLE s{s}_t3 (k INT, v BIGINT, f BOOLEAN, n NUMERIC(12, 2), x DOUBLE PRECISION, l INT[], z TIMESTAMPTZ)"),
+            format!(
+                "CREATE TABLE s{s}_t1 (id INT PRIMARY KEY, a INT, b BIGINT, s VARCHAR, x DOUBLE PRECISION, at TIMESTAMP)"
+            ),
+            format!(
+                "CREATE TABLE s{s}_t2 (id INT, k INT, f BOOLEAN, s VARCHAR, j JSONB, u UUID, PRIMARY KEY (id, k))"
+            ),
+            format!(
+                "CREATE TABLE s{s}_t3 (k INT, v BIGINT, f BOOLEAN, n NUMERIC(12, 2), x DOUBLE PRECISION, l INT[], z TIMESTAMPTZ)"
+            ),
             format!("CREATE TYPE s{s}_size AS ENUM ('s', 'm', 'l')"),
         ]
     }
 
     pub fn drops(&self) -> Vec<String> {
-        self.tables.iter().map(|t| format!("DROP TABLE {}", t.name)).chain([format!("DROP TYPE s{}_size", self.seed)]).collect()
+        self.tables
+            .iter()
+            .map(|t| format!("DROP TABLE {}", t.name))
+            .chain([format!("DROP TYPE s{}_size", self.seed)])
+            .collect()
     }
 
     fn literal(&mut self, of: ValueKind, key: bool) -> String {
@@ -147,20 +159,42 @@ impl ViewGenerator {
             ValueKind::Int => self.rng.random_range(if key { 0..12 } else { -3..8 }).to_string(),
             ValueKind::Text => format!("'{}'", self.pick(&["x", "y", "", "Zebra", "x'' y"])),
             ValueKind::Bool => (*self.pick(&["true", "false"])).into(),
-            ValueKind::Float => (*self.pick(&["0", "1.5", "-2.25", "1e3", "'NaN'", "'Infinity'", "0.125", "7"])).into(),
-            ValueKind::Decimal => (*self.pick(&["0", "1.10", "-2.05", "100", "99999.99"])).into(),
-            ValueKind::Timestamp => {
-                (*self.pick(&["'2024-02-29 10:00'", "'2024-02-29 10:00:00.5'", "'1999-12-31'", "'2024-03-01 00:00'"])).into()
-            }
-            ValueKind::Timestamptz => {
-                (*self.pick(&["'2024-03-31 00:30+00'", "'2024-10-27 12:00+02'", "'1999-12-31 23:59:59.5+00'"])).into()
-            }
-            ValueKind::Json => {
-                (*self.pick(&["'{\"a\": 1, \"b\": [1, 2]}'", "'[1, \"x\", null]'", "'{\"a\": \"x\"}'", "'\"s\"'", "'7'", "'{}'", "'null'"]))
+            ValueKind::Float => {
+                (*self.pick(&["0", "1.5", "-2.25", "1e3", "'NaN'", "'Infinity'", "0.125", "7"]))
                     .into()
             }
-            ValueKind::Uuid => (*self.pick(&["'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'", "'00000000-0000-0000-0000-000000000001'"])).into(),
-            ValueKind::Array => (*self.pick(&["'{1,2}'", "'{}'", "'{3,NULL}'", "'{2}'", "'{-1,2,2}'"])).into(),
+            ValueKind::Decimal => (*self.pick(&["0", "1.10", "-2.05", "100", "99999.99"])).into(),
+            ValueKind::Timestamp => (*self.pick(&[
+                "'2024-02-29 10:00'",
+                "'2024-02-29 10:00:00.5'",
+                "'1999-12-31'",
+                "'2024-03-01 00:00'",
+            ]))
+            .into(),
+            ValueKind::Timestamptz => (*self.pick(&[
+                "'2024-03-31 00:30+00'",
+                "'2024-10-27 12:00+02'",
+                "'1999-12-31 23:59:59.5+00'",
+            ]))
+            .into(),
+            ValueKind::Json => (*self.pick(&[
+                "'{\"a\": 1, \"b\": [1, 2]}'",
+                "'[1, \"x\", null]'",
+                "'{\"a\": \"x\"}'",
+                "'\"s\"'",
+                "'7'",
+                "'{}'",
+                "'null'",
+            ]))
+            .into(),
+            ValueKind::Uuid => (*self.pick(&[
+                "'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'",
+                "'00000000-0000-0000-0000-000000000001'",
+            ]))
+            .into(),
+            ValueKind::Array => {
+                (*self.pick(&["'{1,2}'", "'{}'", "'{3,NULL}'", "'{2}'", "'{-1,2,2}'"])).into()
+            }
             ValueKind::Date => "'2024-02-29'".into(),
             ValueKind::Interval => "'1 day'".into(),
         }
@@ -177,7 +211,10 @@ impl ViewGenerator {
         };
         let text = |each: Vec<String>| format!("{begin}{}{end}", each.join("; "));
         let postgres = text(all.iter().flat_map(|c| c.postgres.clone()).collect());
-        vec![RandomDml { sql: text(all.into_iter().map(|c| c.sql).collect()), postgres: vec![postgres] }]
+        vec![RandomDml {
+            sql: text(all.into_iter().map(|c| c.sql).collect()),
+            postgres: vec![postgres],
+        }]
     }
 
     fn change(&mut self) -> RandomDml {
@@ -188,7 +225,12 @@ impl ViewGenerator {
             0..=5 => {
                 let count = 1 + self.below(6);
                 let row = |g: &mut Self| {
-                    let cells: Vec<String> = table.columns.iter().enumerate().map(|(i, (_, t))| g.literal(*t, i < keys)).collect();
+                    let cells: Vec<String> = table
+                        .columns
+                        .iter()
+                        .enumerate()
+                        .map(|(i, (_, t))| g.literal(*t, i < keys))
+                        .collect();
                     format!("({})", cells.join(", "))
                 };
                 let all: Vec<String> = (0..count).map(|_| row(self)).collect();
@@ -197,25 +239,50 @@ impl ViewGenerator {
                 let set: Vec<String> = rest.iter().map(|c| format!("{c} = excluded.{c}")).collect();
                 let conflict = match keys {
                     0 => String::new(),
-                    _ => format!(" ON CONFLICT ({}) DO UPDATE SET {}", key.join(", "), set.join(", ")),
+                    _ => format!(
+                        " ON CONFLICT ({}) DO UPDATE SET {}",
+                        key.join(", "),
+                        set.join(", ")
+                    ),
                 };
-                let one = |row: &String| format!("INSERT INTO {} VALUES {row}{conflict}", table.name);
-                RandomDml { postgres: all.iter().map(one).collect(), sql: format!("INSERT INTO {} VALUES {}", table.name, all.join(", ")) }
+                let one =
+                    |row: &String| format!("INSERT INTO {} VALUES {row}{conflict}", table.name);
+                RandomDml {
+                    postgres: all.iter().map(one).collect(),
+                    sql: format!("INSERT INTO {} VALUES {}", table.name, all.join(", ")),
+                }
             }
             6..=7 => {
-                let (column, of) = table.columns[keys + self.below(table.columns.len() - keys)].clone();
+                let (column, of) =
+                    table.columns[keys + self.below(table.columns.len() - keys)].clone();
                 let value = match of {
                     ValueKind::Int if self.chance(50) => format!("{column} + 1"),
                     other => self.literal(other, false),
                 };
-                format!("UPDATE {} SET {column} = {value} WHERE {}", table.name, self.predicate(&table.columns, "", 1)).into()
+                format!(
+                    "UPDATE {} SET {column} = {value} WHERE {}",
+                    table.name,
+                    self.predicate(&table.columns, "", 1)
+                )
+                .into()
             }
-            _ => format!("DELETE FROM {} WHERE {}", table.name, self.predicate(&table.columns, "", 1)).into(),
+            _ => format!(
+                "DELETE FROM {} WHERE {}",
+                table.name,
+                self.predicate(&table.columns, "", 1)
+            )
+            .into(),
         }
     }
 
-    pub fn column(&mut self, columns: &[(String, ValueKind)], of: ValueKind, prefix: &str) -> Option<String> {
-        let fitting: Vec<&String> = columns.iter().filter(|(_, t)| *t == of).map(|(n, _)| n).collect();
+    pub fn column(
+        &mut self,
+        columns: &[(String, ValueKind)],
+        of: ValueKind,
+        prefix: &str,
+    ) -> Option<String> {
+        let fitting: Vec<&String> =
+            columns.iter().filter(|(_, t)| *t == of).map(|(n, _)| n).collect();
         if fitting.is_empty() { None } else { Some(format!("{prefix}{}", self.pick(&fitting))) }
     }
 
@@ -226,7 +293,9 @@ impl ViewGenerator {
     }
 
     pub fn integer(&mut self, columns: &[(String, ValueKind)], prefix: &str) -> String {
-        let Some(column) = self.column(columns, ValueKind::Int, prefix) else { return self.rng.random_range(0..5).to_string() };
+        let Some(column) = self.column(columns, ValueKind::Int, prefix) else {
+            return self.rng.random_range(0..5).to_string();
+        };
         match self.below(6) {
             0 => format!("{column} + {}", self.below(4)),
             1 => format!("{column} * 2 - 1"),
@@ -236,18 +305,33 @@ impl ViewGenerator {
         }
     }
 
-    pub fn predicate(&mut self, columns: &[(String, ValueKind)], prefix: &str, depth: usize) -> String {
+    pub fn predicate(
+        &mut self,
+        columns: &[(String, ValueKind)],
+        prefix: &str,
+        depth: usize,
+    ) -> String {
         if depth > 0 && self.chance(25) {
-            let (left, right) = (self.predicate(columns, prefix, depth - 1), self.predicate(columns, prefix, depth - 1));
+            let (left, right) = (
+                self.predicate(columns, prefix, depth - 1),
+                self.predicate(columns, prefix, depth - 1),
+            );
             return format!("({left} {} {right})", self.pick(&["AND", "OR"]));
         }
         match self.below(7) {
             0 => match self.column(columns, ValueKind::Text, prefix) {
-                Some(c) => (*self.pick(&[&format!("{c} = 'x'"), &format!("{c} LIKE '%e%'"), &format!("{c} IS NOT NULL")])).clone(),
+                Some(c) => (*self.pick(&[
+                    &format!("{c} = 'x'"),
+                    &format!("{c} LIKE '%e%'"),
+                    &format!("{c} IS NOT NULL"),
+                ]))
+                .clone(),
                 None => "1 = 1".into(),
             },
             1 => match self.column(columns, ValueKind::Bool, prefix) {
-                Some(c) => (*self.pick(&[&c, &format!("NOT {c}"), &format!("{c} IS NULL")])).clone(),
+                Some(c) => {
+                    (*self.pick(&[&c, &format!("NOT {c}"), &format!("{c} IS NULL")])).clone()
+                }
                 None => "1 = 1".into(),
             },
             2 => match self.column(columns, ValueKind::Int, prefix) {
@@ -255,21 +339,38 @@ impl ViewGenerator {
                 None => "1 = 1".into(),
             },
             3 => match self.fraction(columns, prefix) {
-                Some(c) => format!("{c} {} {}", self.pick(&["<", ">", "=", "<>"]), self.pick(&["0", "1.5", "1.1"])),
+                Some(c) => format!(
+                    "{c} {} {}",
+                    self.pick(&["<", ">", "=", "<>"]),
+                    self.pick(&["0", "1.5", "1.1"])
+                ),
                 None => "1 = 1".into(),
             },
             4 => match self.column(columns, ValueKind::Timestamp, prefix) {
-                Some(c) => format!("{c} {} {}", self.pick(&["<", ">="]), self.pick(&["'2024-02-29 10:00'", "TIMESTAMP '2024-03-01'"])),
+                Some(c) => format!(
+                    "{c} {} {}",
+                    self.pick(&["<", ">="]),
+                    self.pick(&["'2024-02-29 10:00'", "TIMESTAMP '2024-03-01'"])
+                ),
                 None => "1 = 1".into(),
             },
-            _ => format!("{} {} {}", self.integer(columns, prefix), self.pick(&["<", ">", "=", "<>", ">="]), self.rng.random_range(-2..7)),
+            _ => format!(
+                "{} {} {}",
+                self.integer(columns, prefix),
+                self.pick(&["<", ">", "=", "<>", ">="]),
+                self.rng.random_range(-2..7)
+            ),
         }
     }
 
     /// A view over tables and earlier views.
     pub fn view(&mut self, earlier: &[RandomView]) -> RandomView {
         let mut inputs = self.tables.clone();
-        inputs.extend(earlier.iter().map(|v| InputRelation { name: v.name.clone(), columns: v.columns.clone() }));
+        inputs.extend(
+            earlier
+                .iter()
+                .map(|v| InputRelation { name: v.name.clone(), columns: v.columns.clone() }),
+        );
         // Cross joins and correlated subqueries read only tables: stacked on views, their size would explode.
         let tables = self.tables.clone();
         let (query, columns) = match self.below(19) {
@@ -296,20 +397,31 @@ impl ViewGenerator {
 
     /// The select list and the ORDER BY of a query over a view. Only the keys are shown, so tied rows look alike.
     pub fn sort_keys(&mut self, view: &RandomView) -> Option<(String, String)> {
-        let mut names: Vec<&str> =
-            view.columns.iter().filter(|(_, of)| matches!(of, ValueKind::Int | ValueKind::Bool)).map(|(name, _)| name.as_str()).collect();
+        let mut names: Vec<&str> = view
+            .columns
+            .iter()
+            .filter(|(_, of)| matches!(of, ValueKind::Int | ValueKind::Bool))
+            .map(|(name, _)| name.as_str())
+            .collect();
         if names.is_empty() {
             return None;
         }
         let first = self.below(names.len());
         names.rotate_left(first);
         names.truncate(1 + self.below(3));
-        let keys: Vec<String> = names.iter().map(|name| format!("{name}{}", self.pick(&["", " DESC", " NULLS FIRST"]))).collect();
+        let keys: Vec<String> = names
+            .iter()
+            .map(|name| format!("{name}{}", self.pick(&["", " DESC", " NULLS FIRST"])))
+            .collect();
         Some((names.join(", "), keys.join(", ")))
     }
 
     fn where_clause(&mut self, columns: &[(String, ValueKind)], prefix: &str) -> String {
-        if self.chance(60) { format!(" WHERE {}", self.predicate(columns, prefix, 2)) } else { String::new() }
+        if self.chance(60) {
+            format!(" WHERE {}", self.predicate(columns, prefix, 2))
+        } else {
+            String::new()
+        }
     }
 
     fn filter_project(&mut self, inputs: &[InputRelation]) -> (String, TypedColumns) {
@@ -335,7 +447,11 @@ impl ViewGenerator {
         (format!("SELECT {} FROM {}{filter}", items.join(", "), input.name), columns)
     }
 
-    fn calls(&mut self, columns: &[(String, ValueKind)], prefix: &str) -> (Vec<String>, TypedColumns) {
+    fn calls(
+        &mut self,
+        columns: &[(String, ValueKind)],
+        prefix: &str,
+    ) -> (Vec<String>, TypedColumns) {
         let mut items = Vec::new();
         let mut out = Vec::new();
         for i in 0..1 + self.below(4) {
@@ -350,19 +466,33 @@ impl ViewGenerator {
                 4 => (format!("max({number})"), ValueKind::Int),
                 5 => (format!("count(DISTINCT {number})"), ValueKind::Int),
                 6 => (format!("sum(DISTINCT {number})"), ValueKind::Int),
-                7 => (text.map_or("count(*)".into(), |t| format!("count(DISTINCT {t})")), ValueKind::Int),
+                7 => (
+                    text.map_or("count(*)".into(), |t| format!("count(DISTINCT {t})")),
+                    ValueKind::Int,
+                ),
                 8 => match flag {
-                    Some(f) => ((*self.pick(&[&format!("bool_and({f})"), &format!("bool_or({f})")])).clone(), ValueKind::Bool),
+                    Some(f) => (
+                        (*self.pick(&[&format!("bool_and({f})"), &format!("bool_or({f})")]))
+                            .clone(),
+                        ValueKind::Bool,
+                    ),
                     None => ("count(*)".into(), ValueKind::Int),
                 },
                 9 => match text {
-                    Some(t) => ((*self.pick(&[&format!("min({t})"), &format!("max({t})")])).clone(), ValueKind::Text),
+                    Some(t) => (
+                        (*self.pick(&[&format!("min({t})"), &format!("max({t})")])).clone(),
+                        ValueKind::Text,
+                    ),
                     None => (format!("max({number})"), ValueKind::Int),
                 },
                 10 => (format!("avg({number})"), ValueKind::Float),
                 _ => self.measure(columns, prefix),
             };
-            let filter = if self.chance(25) { format!(" FILTER (WHERE {})", self.predicate(columns, prefix, 0)) } else { String::new() };
+            let filter = if self.chance(25) {
+                format!(" FILTER (WHERE {})", self.predicate(columns, prefix, 0))
+            } else {
+                String::new()
+            };
             items.push(format!("{call}{filter} AS m{i}"));
             out.push((format!("m{i}"), of));
         }
@@ -372,9 +502,15 @@ impl ViewGenerator {
     /// A call over a column of the types that are not integers.
     fn measure(&mut self, columns: &[(String, ValueKind)], prefix: &str) -> (String, ValueKind) {
         let of = *self.pick(&[ValueKind::Float, ValueKind::Decimal, ValueKind::Timestamp]);
-        let Some(column) = self.column(columns, of, prefix) else { return ("count(*)".into(), ValueKind::Int) };
+        let Some(column) = self.column(columns, of, prefix) else {
+            return ("count(*)".into(), ValueKind::Int);
+        };
         let (column, of) = match self.computed(&column, of) {
-            (form, of @ (ValueKind::Float | ValueKind::Decimal | ValueKind::Timestamp)) if self.chance(40) => (form, of),
+            (form, of @ (ValueKind::Float | ValueKind::Decimal | ValueKind::Timestamp))
+                if self.chance(40) =>
+            {
+                (form, of)
+            }
             _ => (column, of),
         };
         match self.below(6) {
@@ -403,29 +539,45 @@ impl ViewGenerator {
         items.insert(0, format!("{key} AS g"));
         columns.insert(0, ("g".into(), of));
         let having = if self.chance(25) { " HAVING count(*) > 1" } else { "" };
-        (format!("SELECT {} FROM {}{filter} GROUP BY {key}{having}", items.join(", "), input.name), columns)
+        (
+            format!(
+                "SELECT {} FROM {}{filter} GROUP BY {key}{having}",
+                items.join(", "),
+                input.name
+            ),
+            columns,
+        )
     }
 
     fn join(&mut self, inputs: &[InputRelation]) -> (String, TypedColumns) {
         let (left, right) = (self.pick(inputs).clone(), self.pick(inputs).clone());
-        let keys = (self.column(&left.columns, ValueKind::Int, "l."), self.column(&right.columns, ValueKind::Int, "r."));
+        let keys = (
+            self.column(&left.columns, ValueKind::Int, "l."),
+            self.column(&right.columns, ValueKind::Int, "r."),
+        );
         let (Some(l), Some(r)) = keys else { return self.filter_project(inputs) };
         let kind = *self.pick(&["JOIN", "JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"]);
-        let both_tables = [&left, &right].iter().all(|r| self.tables.iter().any(|t| t.name == r.name));
+        let both_tables =
+            [&left, &right].iter().all(|r| self.tables.iter().any(|t| t.name == r.name));
         // PostgreSQL has no full join without an equality.
         let theta = both_tables && kind != "FULL JOIN" && self.chance(25);
-        let mut condition = format!("{l} {} {r}", if theta { self.pick(&["<", ">=", "<>"]) } else { "=" });
+        let mut condition =
+            format!("{l} {} {r}", if theta { self.pick(&["<", ">=", "<>"]) } else { "=" });
         if self.chance(30)
-            && let (Some(a), Some(b)) =
-                (self.column(&left.columns, ValueKind::Int, "l."), self.column(&right.columns, ValueKind::Int, "r."))
+            && let (Some(a), Some(b)) = (
+                self.column(&left.columns, ValueKind::Int, "l."),
+                self.column(&right.columns, ValueKind::Int, "r."),
+            )
         {
             condition.push_str(&format!(" AND {a} {} {b}", self.pick(&["<", "<=", "<>", "="])));
         }
         // The merged column of USING, by its bare name.
-        let shared: Vec<&String> = left.columns.iter().filter(|c| right.columns.contains(c)).map(|(n, _)| n).collect();
+        let shared: Vec<&String> =
+            left.columns.iter().filter(|c| right.columns.contains(c)).map(|(n, _)| n).collect();
         if !shared.is_empty() && self.chance(25) {
             let name = (*self.pick(&shared)).clone();
-            let of = left.columns.iter().find(|(n, _)| *n == name).map_or(ValueKind::Int, |(_, t)| *t);
+            let of =
+                left.columns.iter().find(|(n, _)| *n == name).map_or(ValueKind::Int, |(_, t)| *t);
             let from = format!("FROM {} l {kind} {} r USING ({name})", left.name, right.name);
             let columns = vec![("c0".to_owned(), of), ("c1".to_owned(), ValueKind::Int)];
             return if self.chance(50) {
@@ -435,7 +587,8 @@ impl ViewGenerator {
             };
         }
         let from = format!("FROM {} l {kind} {} r ON {condition}", left.name, right.name);
-        let filter = if self.chance(30) { self.where_clause(&left.columns, "l.") } else { String::new() };
+        let filter =
+            if self.chance(30) { self.where_clause(&left.columns, "l.") } else { String::new() };
         let both: Vec<(String, ValueKind)> = left
             .columns
             .iter()
@@ -467,7 +620,15 @@ impl ViewGenerator {
             let filter = self.where_clause(&input.columns, "");
             branches.push(format!("SELECT {number} AS c0 FROM {}{filter}", input.name));
         }
-        let all = *self.pick(&[" UNION ALL ", " UNION ALL ", " UNION ", " EXCEPT ", " INTERSECT ", " EXCEPT ALL ", " INTERSECT ALL "]);
+        let all = *self.pick(&[
+            " UNION ALL ",
+            " UNION ALL ",
+            " UNION ",
+            " EXCEPT ",
+            " INTERSECT ",
+            " EXCEPT ALL ",
+            " INTERSECT ALL ",
+        ]);
         (branches.join(all), vec![("c0".into(), ValueKind::Int)])
     }
 

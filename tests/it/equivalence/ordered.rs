@@ -41,8 +41,13 @@ impl ViewGenerator {
     fn first_rows(&mut self, input: &InputRelation) -> (String, TypedColumns) {
         let columns = self.some_columns(input);
         let names: Vec<&str> = columns.iter().map(|(n, _)| n.as_str()).collect();
-        let filter = if self.chance(30) { format!(" WHERE {}", self.predicate(&input.columns, "", 1)) } else { String::new() };
-        let offset = if self.chance(40) { format!(" OFFSET {}", self.below(4)) } else { String::new() };
+        let filter = if self.chance(30) {
+            format!(" WHERE {}", self.predicate(&input.columns, "", 1))
+        } else {
+            String::new()
+        };
+        let offset =
+            if self.chance(40) { format!(" OFFSET {}", self.below(4)) } else { String::new() };
         let count = self.below(6);
         let end = if self.chance(25) {
             let by = self.pick(&input.columns).0.clone();
@@ -62,11 +67,22 @@ impl ViewGenerator {
         let columns = self.some_columns(input);
         let names: Vec<&str> = columns.iter().map(|(n, _)| n.as_str()).collect();
         let order = self.total(input);
-        (format!("SELECT DISTINCT ON ({on}) {} FROM {} ORDER BY {on}, {order}", names.join(", "), input.name), columns)
+        (
+            format!(
+                "SELECT DISTINCT ON ({on}) {} FROM {} ORDER BY {on}, {order}",
+                names.join(", "),
+                input.name
+            ),
+            columns,
+        )
     }
 
     fn partition(&mut self, input: &InputRelation) -> String {
-        if self.chance(75) { format!("PARTITION BY {} ", self.pick(&input.columns).0) } else { String::new() }
+        if self.chance(75) {
+            format!("PARTITION BY {} ", self.pick(&input.columns).0)
+        } else {
+            String::new()
+        }
     }
 
     fn ranks(&mut self, input: &InputRelation) -> (String, TypedColumns) {
@@ -85,14 +101,20 @@ impl ViewGenerator {
             3 => format!("{} >= r AND {} IS NOT NULL", self.below(4), names[0]),
             _ => format!("r < {}", self.below(5)),
         };
-        let inner = format!("SELECT *, {rank} OVER ({partition}ORDER BY {order}) AS r FROM {}", input.name);
+        let inner =
+            format!("SELECT *, {rank} OVER ({partition}ORDER BY {order}) AS r FROM {}", input.name);
         let shown = if self.chance(50) { ", r" } else { "" };
-        let query = format!("SELECT {}{shown} FROM ({inner}) ranked WHERE {condition}", names.join(", "));
+        let query =
+            format!("SELECT {}{shown} FROM ({inner}) ranked WHERE {condition}", names.join(", "));
         if !shown.is_empty() {
             columns.push(("r".into(), ValueKind::Int));
         }
         // A view over a view may have such a column already.
-        if input.columns.iter().any(|(n, _)| n == "r") { self.windows(input) } else { (query, columns) }
+        if input.columns.iter().any(|(n, _)| n == "r") {
+            self.windows(input)
+        } else {
+            (query, columns)
+        }
     }
 
     fn windows(&mut self, input: &InputRelation) -> (String, TypedColumns) {
@@ -147,7 +169,8 @@ impl ViewGenerator {
     }
 
     fn grouping_sets(&mut self, input: &InputRelation) -> (String, TypedColumns) {
-        let ((a, of_a), (b, of_b)) = (self.pick(&input.columns).clone(), self.pick(&input.columns).clone());
+        let ((a, of_a), (b, of_b)) =
+            (self.pick(&input.columns).clone(), self.pick(&input.columns).clone());
         if a == b {
             return self.ordered_aggregates(input);
         }
@@ -166,7 +189,10 @@ impl ViewGenerator {
             input.name
         );
         let numbers = (2..5).map(|i| (format!("c{i}"), ValueKind::Int));
-        (query, [("c0".to_owned(), of_a), ("c1".to_owned(), of_b)].into_iter().chain(numbers).collect())
+        (
+            query,
+            [("c0".to_owned(), of_a), ("c1".to_owned(), of_b)].into_iter().chain(numbers).collect(),
+        )
     }
 
     fn ordered_aggregates(&mut self, input: &InputRelation) -> (String, TypedColumns) {
@@ -183,16 +209,31 @@ impl ViewGenerator {
             let (any, of_any) = self.pick(&input.columns).clone();
             let order = self.total(input);
             // NUMERIC is written without the zeros that PostgreSQL pads it with.
-            let shown = if matches!(of_any, ValueKind::Decimal | ValueKind::Float) { number.clone() } else { any.clone() };
+            let shown = if matches!(of_any, ValueKind::Decimal | ValueKind::Float) {
+                number.clone()
+            } else {
+                any.clone()
+            };
             let distinct = if self.chance(30) { "DISTINCT " } else { "" };
             let (call, of) = match self.below(12) {
-                0 => (format!("string_agg(({shown})::text, ',' ORDER BY {order})"), Some(ValueKind::Text)),
+                0 => (
+                    format!("string_agg(({shown})::text, ',' ORDER BY {order})"),
+                    Some(ValueKind::Text),
+                ),
                 // PostgreSQL collects only arrays of one length.
-                1 if of_any == ValueKind::Array => (format!("array_agg({number} ORDER BY {order})"), None),
+                1 if of_any == ValueKind::Array => {
+                    (format!("array_agg({number} ORDER BY {order})"), None)
+                }
                 1 => (format!("array_agg({any} ORDER BY {order})"), None),
                 2 => (format!("array_agg(DISTINCT {number})"), None),
-                3 => (format!("percentile_cont(0.5) WITHIN GROUP (ORDER BY {number})"), Some(ValueKind::Float)),
-                4 => (format!("percentile_disc(0.3) WITHIN GROUP (ORDER BY {any} DESC)"), Some(of_any)),
+                3 => (
+                    format!("percentile_cont(0.5) WITHIN GROUP (ORDER BY {number})"),
+                    Some(ValueKind::Float),
+                ),
+                4 => (
+                    format!("percentile_disc(0.3) WITHIN GROUP (ORDER BY {any} DESC)"),
+                    Some(of_any),
+                ),
                 5 => (format!("mode() WITHIN GROUP (ORDER BY {any})"), Some(of_any)),
                 6 => (format!("stddev({number})"), Some(ValueKind::Decimal)),
                 7 => (format!("var_pop({number})"), Some(ValueKind::Decimal)),
@@ -201,7 +242,11 @@ impl ViewGenerator {
                 10 => (format!("string_agg(DISTINCT ({shown})::text, '+')"), Some(ValueKind::Text)),
                 _ => ("count(*)".into(), Some(ValueKind::Int)),
             };
-            let filter = if self.chance(25) { format!(" FILTER (WHERE {})", self.predicate(&input.columns, "", 0)) } else { String::new() };
+            let filter = if self.chance(25) {
+                format!(" FILTER (WHERE {})", self.predicate(&input.columns, "", 0))
+            } else {
+                String::new()
+            };
             items.push(format!("{call}{filter} AS m{i}"));
             columns.extend(of.map(|of| (format!("m{i}"), of)));
         }
@@ -219,7 +264,11 @@ impl ViewGenerator {
         let columns = vec![("c0".to_owned(), of), ("c1".to_owned(), ValueKind::Int)];
         // A sum may be NUMERIC.
         let end = if a.contains(char::is_alphabetic) { format!("({a})::int") } else { a.clone() };
-        let list = if self.chance(50) { format!("unnest(ARRAY[{a}, {b}, NULL])") } else { format!("generate_series(1, {end})") };
+        let list = if self.chance(50) {
+            format!("unnest(ARRAY[{a}, {b}, NULL])")
+        } else {
+            format!("generate_series(1, {end})")
+        };
         (format!("SELECT t.{name} AS c0, e AS c1 FROM {} t, {list} AS e", input.name), columns)
     }
 }

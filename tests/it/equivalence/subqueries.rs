@@ -15,9 +15,12 @@ impl ViewGenerator {
     ) -> String {
         let mut all = Vec::new();
         for _ in 0..self.below(3) {
-            let pair = (self.column(inner, ValueKind::Int, i), self.column(outer, ValueKind::Int, o));
+            let pair =
+                (self.column(inner, ValueKind::Int, i), self.column(outer, ValueKind::Int, o));
             all.push(match (self.below(8), pair) {
-                (0..=4, (Some(l), Some(r))) => format!("{l} {} {r}", self.pick(&["=", "=", "=", "=", "<", ">=", "<>"])),
+                (0..=4, (Some(l), Some(r))) => {
+                    format!("{l} {} {r}", self.pick(&["=", "=", "=", "=", "<", ">=", "<>"]))
+                }
                 (5, (Some(l), Some(r))) => format!("{l} + 1 = {r} * 2"),
                 (6, _) => self.predicate(outer, o, 0),
                 _ => self.predicate(inner, i, 1),
@@ -30,7 +33,13 @@ impl ViewGenerator {
     }
 
     /// A boolean with a subquery in it, over the columns of `o`.
-    pub fn subquery_condition(&mut self, inputs: &[InputRelation], outer: &TypedColumns, o: &str, depth: usize) -> String {
+    pub fn subquery_condition(
+        &mut self,
+        inputs: &[InputRelation],
+        outer: &TypedColumns,
+        o: &str,
+        depth: usize,
+    ) -> String {
         let inner = self.pick(inputs).clone();
         let i = format!("i{depth}.");
         let from = format!("FROM {} i{depth}", inner.name);
@@ -41,7 +50,8 @@ impl ViewGenerator {
             0 | 1 => format!("{not}EXISTS (SELECT 1 {from}{filter})"),
             2 | 3 => format!("{x} {not}IN (SELECT {y} {from}{filter})"),
             4 => {
-                let (op, quantifier) = (*self.pick(&["<", "=", "<>", ">="]), *self.pick(&["ANY", "ALL"]));
+                let (op, quantifier) =
+                    (*self.pick(&["<", "=", "<>", ">="]), *self.pick(&["ANY", "ALL"]));
                 format!("{x} {op} {quantifier} (SELECT {y} {from}{filter})")
             }
             _ => format!("{} > {}", self.subquery_value(inputs, outer, o, depth), self.below(4)),
@@ -49,7 +59,13 @@ impl ViewGenerator {
     }
 
     /// An integer from a subquery.
-    fn subquery_value(&mut self, inputs: &[InputRelation], outer: &TypedColumns, o: &str, depth: usize) -> String {
+    fn subquery_value(
+        &mut self,
+        inputs: &[InputRelation],
+        outer: &TypedColumns,
+        o: &str,
+        depth: usize,
+    ) -> String {
         let inner = self.pick(inputs).clone();
         let i = format!("i{depth}.");
         let from = format!("FROM {} i{depth}", inner.name);
@@ -65,7 +81,10 @@ impl ViewGenerator {
             _ => {
                 let other = self.pick(inputs).clone();
                 let (a, b) = (self.integer(&inner.columns, &i), self.integer(&other.columns, "j."));
-                format!("(SELECT count({y}) {from} LEFT JOIN {} j ON {a} = {b}{filter})", other.name)
+                format!(
+                    "(SELECT count({y}) {from} LEFT JOIN {} j ON {a} = {b}{filter})",
+                    other.name
+                )
             }
         }
     }
@@ -96,8 +115,10 @@ impl ViewGenerator {
                 (format!("SELECT o.{name} AS c0, {value} AS c1 {from}"), columns)
             }
             3 | 4 => {
-                let (first, second) =
-                    (self.subquery_value(inputs, &outer.columns, "o.", 1), self.subquery_value(inputs, &outer.columns, "o.", 0));
+                let (first, second) = (
+                    self.subquery_value(inputs, &outer.columns, "o.", 1),
+                    self.subquery_value(inputs, &outer.columns, "o.", 0),
+                );
                 columns.push(("c2".to_owned(), ValueKind::Int));
                 (format!("SELECT o.{name} AS c0, {first} AS c1, {second} AS c2 {from}"), columns)
             }
@@ -110,8 +131,11 @@ impl ViewGenerator {
                     1 => format!("SELECT {y} AS y FROM {} i{filter} GROUP BY {y}", inner.name),
                     _ => format!("SELECT {y} AS y FROM {} i{filter}", inner.name),
                 };
-                let joined =
-                    if self.chance(50) { format!(", LATERAL ({rows}) l") } else { format!(" LEFT JOIN LATERAL ({rows}) l ON true") };
+                let joined = if self.chance(50) {
+                    format!(", LATERAL ({rows}) l")
+                } else {
+                    format!(" LEFT JOIN LATERAL ({rows}) l ON true")
+                };
                 (format!("SELECT o.{name} AS c0, l.y AS c1 {from}{joined}"), columns)
             }
         }

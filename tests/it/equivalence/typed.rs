@@ -29,19 +29,37 @@ const WITH_EXTREMES: usize = 13;
 
 impl ViewGenerator {
     fn frame(&mut self) -> String {
-        let bounds = ["UNBOUNDED PRECEDING", "2 PRECEDING", "1 PRECEDING", "CURRENT ROW", "1 FOLLOWING", "UNBOUNDED FOLLOWING"];
+        let bounds = [
+            "UNBOUNDED PRECEDING",
+            "2 PRECEDING",
+            "1 PRECEDING",
+            "CURRENT ROW",
+            "1 FOLLOWING",
+            "UNBOUNDED FOLLOWING",
+        ];
         let start = self.below(5);
         let end = (start + self.below(6 - start)).max(1);
-        let order = *self.pick(&["n RANGE", "n DESC RANGE", "n NULLS FIRST GROUPS", "v DESC GROUPS", "n, v ROWS"]);
+        let order = *self.pick(&[
+            "n RANGE",
+            "n DESC RANGE",
+            "n NULLS FIRST GROUPS",
+            "v DESC GROUPS",
+            "n, v ROWS",
+        ]);
         let exclude = *self.pick(&["", "", "EXCLUDE CURRENT ROW", "EXCLUDE GROUP", "EXCLUDE TIES"]);
         format!("OVER (ORDER BY {order} BETWEEN {} AND {} {exclude})", bounds[start], bounds[end])
     }
 
     pub fn typed(&mut self, tables: &[InputRelation]) -> (String, TypedColumns) {
         let (input, kind) = (self.pick(tables).clone(), self.below(VALUES.len()));
-        let [n, source] = [(); 2].map(|()| format!("(({}) % 100)::int", self.integer(&input.columns, "")));
-        let value = VALUES[kind].replace('#', &source).replace("SIZE", &format!("s{}_size", self.seed));
-        let call = *self.pick(&["count(v)", "sum(n)", "bit_or(n)", "min(v)", "max(v)"][..if kind < WITH_EXTREMES { 5 } else { 3 }]);
+        let [n, source] =
+            [(); 2].map(|()| format!("(({}) % 100)::int", self.integer(&input.columns, "")));
+        let value =
+            VALUES[kind].replace('#', &source).replace("SIZE", &format!("s{}_size", self.seed));
+        let call = *self.pick(
+            &["count(v)", "sum(n)", "bit_or(n)", "min(v)", "max(v)"]
+                [..if kind < WITH_EXTREMES { 5 } else { 3 }],
+        );
         let op = *self.pick(&["=", "<>", "<", ">="]);
         let query = match self.below(13) {
             0..=2 => format!("SELECT n, {call} {} FROM r", self.frame()),
@@ -57,7 +75,9 @@ impl ViewGenerator {
             _ => "SELECT count(DISTINCT r), string_agg(v::text, ',' ORDER BY r) FROM r".to_owned(),
         };
         let rows = format!("SELECT {n} AS n, {value} AS v FROM {}", input.name);
-        let query = format!("WITH r AS ({rows}) SELECT c0::int AS c0, c1::text AS c1 FROM ({query}) q (c0, c1)");
+        let query = format!(
+            "WITH r AS ({rows}) SELECT c0::int AS c0, c1::text AS c1 FROM ({query}) q (c0, c1)"
+        );
         (query, vec![("c0".into(), ValueKind::Int), ("c1".into(), ValueKind::Text)])
     }
 }

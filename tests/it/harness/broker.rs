@@ -23,7 +23,8 @@ fn program() -> PathBuf {
     // The launcher in `bin` would start the broker as a child, which survives a kill of the launcher.
     let home = python(BROKER, &[BROKER]);
     let versions = std::fs::read_dir(home.join("lib")).expect("the environment has packages");
-    let mut programs = versions.flatten().map(|python| python.path().join("site-packages/noida_db/noida-db"));
+    let mut programs =
+        versions.flatten().map(|python| python.path().join("site-packages/noida_db/noida-db"));
     programs.find(|program| program.exists()).expect("the package has the broker")
 }
 
@@ -38,7 +39,9 @@ pub struct KafkaBroker {
 
 fn launch(program: &Path, port: u16, data: &Path) -> Child {
     let mut command = Command::new(program);
-    command.args(["start", "--only", "kafka", "--kafka-port", &port.to_string(), "--data-dir"]).arg(data);
+    command
+        .args(["start", "--only", "kafka", "--kafka-port", &port.to_string(), "--data-dir"])
+        .arg(data);
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the broker starts")
 }
 
@@ -47,19 +50,29 @@ impl KafkaBroker {
         let program = program();
         let port = free_port();
         let data = tempfile::tempdir().expect("a directory");
-        KafkaBroker { child: launch(&program, port, data.path()), port, compression: "none", program, data }
+        KafkaBroker {
+            child: launch(&program, port, data.path()),
+            port,
+            compression: "none",
+            program,
+            data,
+        }
     }
 
     /// Stops the broker with SIGTERM and restarts it on its data.
     pub fn restart(&mut self) {
-        let done = Command::new("kill").arg(self.child.id().to_string()).status().expect("kill runs");
+        let done =
+            Command::new("kill").arg(self.child.id().to_string()).status().expect("kill runs");
         assert!(done.success() && self.child.wait().is_ok(), "the broker ends");
         self.child = launch(&self.program, self.port, self.data.path());
     }
 
     pub fn config(&self) -> ClientConfig {
         let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", format!("127.0.0.1:{}", self.port)).set("linger.ms", "5").set("acks", "all");
+        config
+            .set("bootstrap.servers", format!("127.0.0.1:{}", self.port))
+            .set("linger.ms", "5")
+            .set("acks", "all");
         config
     }
 
@@ -84,12 +97,22 @@ impl KafkaBroker {
 
     /// Sends messages with these values; `None` has no value.
     pub fn produce(&self, topic: &str, values: impl Iterator<Item = Option<String>>) {
-        self.produce_pairs(topic, values.enumerate().map(|(i, value)| (i.to_string().into_bytes(), value.map(String::into_bytes))));
+        self.produce_pairs(
+            topic,
+            values
+                .enumerate()
+                .map(|(i, value)| (i.to_string().into_bytes(), value.map(String::into_bytes))),
+        );
     }
 
     /// Sends messages with these keys and values.
-    pub fn produce_pairs(&self, topic: &str, messages: impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)>) {
-        let producer: BaseProducer = self.config().set("compression.type", self.compression).create().expect("a producer");
+    pub fn produce_pairs(
+        &self,
+        topic: &str,
+        messages: impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)>,
+    ) {
+        let producer: BaseProducer =
+            self.config().set("compression.type", self.compression).create().expect("a producer");
         for (key, value) in messages {
             let mut record = BaseRecord::to(topic).key(&key);
             record.payload = value.as_ref();
@@ -113,18 +136,31 @@ impl KafkaBroker {
     /// All committed messages of a topic.
     pub fn read(&self, topic: &str) -> Vec<ConsumedMessage> {
         let mut config = self.config();
-        config.set("group.id", "reader").set("enable.partition.eof", "true").set("isolation.level", "read_committed");
+        config
+            .set("group.id", "reader")
+            .set("enable.partition.eof", "true")
+            .set("isolation.level", "read_committed");
         let consumer: BaseConsumer = config.create().expect("a consumer");
-        let metadata = consumer.fetch_metadata(Some(topic), Duration::from_secs(10)).expect("the topic is there");
-        let partitions: Vec<i32> = metadata.topics()[0].partitions().iter().map(|p| p.id()).collect();
+        let metadata = consumer
+            .fetch_metadata(Some(topic), Duration::from_secs(10))
+            .expect("the topic is there");
+        let partitions: Vec<i32> =
+            metadata.topics()[0].partitions().iter().map(|p| p.id()).collect();
         let mut list = TopicPartitionList::new();
-        partitions.iter().for_each(|p| list.add_partition_offset(topic, *p, Offset::Beginning).expect("a partition"));
+        partitions.iter().for_each(|p| {
+            list.add_partition_offset(topic, *p, Offset::Beginning).expect("a partition")
+        });
         consumer.assign(&list).expect("partitions are assigned");
-        let text = |bytes: Option<&[u8]>| bytes.map(|b| String::from_utf8(b.to_vec()).expect("text"));
+        let text =
+            |bytes: Option<&[u8]>| bytes.map(|b| String::from_utf8(b.to_vec()).expect("text"));
         let (mut told, mut left) = (Vec::new(), partitions.len());
         while left > 0 {
             match consumer.poll(Duration::from_secs(20)).expect("an answer") {
-                Ok(m) => told.push(ConsumedMessage { partition: m.partition(), key: text(m.key()), value: text(m.payload()) }),
+                Ok(m) => told.push(ConsumedMessage {
+                    partition: m.partition(),
+                    key: text(m.key()),
+                    value: text(m.payload()),
+                }),
                 Err(KafkaError::PartitionEOF(_)) => left -= 1,
                 Err(error) => panic!("{topic}: {error}"),
             }
@@ -135,7 +171,13 @@ impl KafkaBroker {
     /// Suspends or resumes the broker's process.
     pub fn hold(&self, still: bool) {
         let signal = if still { "-STOP" } else { "-CONT" };
-        assert!(Command::new("kill").args([signal, &self.child.id().to_string()]).status().expect("kill runs").success());
+        assert!(
+            Command::new("kill")
+                .args([signal, &self.child.id().to_string()])
+                .status()
+                .expect("kill runs")
+                .success()
+        );
     }
 }
 

@@ -20,9 +20,14 @@ fn program() -> PathBuf {
     if succeeds(Command::new("weed").arg("version")) {
         return "weed".into();
     }
-    let home = install("seaweedfs", SERVER, "SeaweedFS (`weed`) or micromamba on the PATH", |home| {
-        succeeds(Command::new("micromamba").args(["create", "-y", "-c", "conda-forge", SERVER, "-p"]).arg(home))
-    });
+    let home =
+        install("seaweedfs", SERVER, "SeaweedFS (`weed`) or micromamba on the PATH", |home| {
+            succeeds(
+                Command::new("micromamba")
+                    .args(["create", "-y", "-c", "conda-forge", SERVER, "-p"])
+                    .arg(home),
+            )
+        });
     home.join("bin/weed")
 }
 
@@ -38,11 +43,26 @@ impl FaultyBucket {
     /// Starts both; of every `one_in` requests one fails. One at a time: the server takes several fixed ports.
     pub async fn start(one_in: u64) -> FaultyBucket {
         let (program, data) = (program(), tempfile::tempdir().expect("a directory"));
-        let port = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("an address").port();
+        let port = TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a free port")
+            .local_addr()
+            .expect("an address")
+            .port();
         let mut command = Command::new(program);
-        command.arg("mini").arg(format!("-dir={}", data.path().display())).arg(format!("-s3.port={port}"));
-        command.args(["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-admin.ui=false", "-s3.iam=false"]);
-        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the server starts");
+        command
+            .arg("mini")
+            .arg(format!("-dir={}", data.path().display()))
+            .arg(format!("-s3.port={port}"));
+        command.args([
+            "-ip=127.0.0.1",
+            "-ip.bind=127.0.0.1",
+            "-master.telemetry=false",
+            "-admin.ui=false",
+            "-s3.iam=false",
+        ]);
+        let child =
+            command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the server starts");
         let deadline = Instant::now() + TIMEOUT;
         while !create_bucket(port).await {
             assert!(Instant::now() < deadline, "the server makes no bucket");
@@ -57,7 +77,10 @@ impl FaultyBucket {
 
     /// For `--store-url`.
     pub fn url(&self, folder: &str) -> String {
-        format!("s3://bucket/{folder}?region=us-east-1&endpoint=http://127.0.0.1:{}&access_key_id=key&secret_access_key=secret", self.proxy)
+        format!(
+            "s3://bucket/{folder}?region=us-east-1&endpoint=http://127.0.0.1:{}&access_key_id=key&secret_access_key=secret",
+            self.proxy
+        )
     }
 
     /// Requests that were made to fail.
@@ -77,14 +100,18 @@ async fn create_bucket(port: u16) -> bool {
     let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)).await else { return false };
     let request = b"PUT /bucket HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
     let mut answer = Vec::new();
-    stream.write_all(request).await.is_ok() && stream.read_to_end(&mut answer).await.is_ok() && answer.starts_with(b"HTTP/1.1 200")
+    stream.write_all(request).await.is_ok()
+        && stream.read_to_end(&mut answer).await.is_ok()
+        && answer.starts_with(b"HTTP/1.1 200")
 }
 
 async fn serve(listener: TcpListener, port: u16, one_in: u64, failed: Arc<AtomicU64>) {
     for number in 1u64.. {
         let Ok((client, _)) = listener.accept().await else { return };
         // Three kinds of fault: a 503, a truncated response and a lost response.
-        let fault = (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32).is_multiple_of(one_in).then_some(number % 3);
+        let fault = (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32)
+            .is_multiple_of(one_in)
+            .then_some(number % 3);
         failed.fetch_add(u64::from(fault.is_some()), Ordering::Relaxed);
         tokio::spawn(async move {
             // Either side may disconnect.
@@ -105,7 +132,9 @@ async fn forward(mut client: TcpStream, port: u16, fault: Option<u64>) -> std::i
         }
     };
     if fault == Some(0) {
-        client.write_all(b"HTTP/1.1 503 Slow Down\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").await?;
+        client
+            .write_all(b"HTTP/1.1 503 Slow Down\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+            .await?;
         return client.shutdown().await;
     }
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;

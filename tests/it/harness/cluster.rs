@@ -37,11 +37,16 @@ impl TestCluster {
         std::fs::create_dir(&dir).expect("a directory");
         let mut params = CertificateParams::new(vec![]).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let (authority, own) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("a key"));
+        let (authority, own) =
+            (KeyPair::generate().expect("a key"), KeyPair::generate().expect("a key"));
         let ca = params.self_signed(&authority).expect("signed").pem();
         let issuer = Issuer::new(params, authority);
-        let node = CertificateParams::new(vec!["127.0.0.1".to_owned()]).and_then(|p| p.signed_by(&own, &issuer)).expect("signed").pem();
-        for (file, text) in [("ca.pem", ca), ("node.pem", node), ("node.key", own.serialize_pem())] {
+        let node = CertificateParams::new(vec!["127.0.0.1".to_owned()])
+            .and_then(|p| p.signed_by(&own, &issuer))
+            .expect("signed")
+            .pem();
+        for (file, text) in [("ca.pem", ca), ("node.pem", node), ("node.key", own.serialize_pem())]
+        {
             std::fs::write(dir.join(file), text).expect("written");
         }
         self
@@ -56,13 +61,45 @@ impl TestCluster {
         self.spawn_command(program(), name, roles, listen, more)
     }
 
-    pub fn spawn_command(&self, mut command: std::process::Command, name: &str, roles: &str, listen: &str, more: &[&str]) -> Child {
-        command.args(["standalone", "--roles", roles, "--meta", &self.meta.join(","), "--listen", listen]);
-        command.args(["--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--memory-limit", "512MiB", "--parallelism", "4"]);
-        command.arg("--store-url").arg(self.dir.join("store")).arg("--data-dir").arg(self.dir.join(name));
+    pub fn spawn_command(
+        &self,
+        mut command: std::process::Command,
+        name: &str,
+        roles: &str,
+        listen: &str,
+        more: &[&str],
+    ) -> Child {
+        command.args([
+            "standalone",
+            "--roles",
+            roles,
+            "--meta",
+            &self.meta.join(","),
+            "--listen",
+            listen,
+        ]);
+        command.args([
+            "--pg-listen",
+            "127.0.0.1:0",
+            "--http-listen",
+            "127.0.0.1:0",
+            "--memory-limit",
+            "512MiB",
+            "--parallelism",
+            "4",
+        ]);
+        command
+            .arg("--store-url")
+            .arg(self.dir.join("store"))
+            .arg("--data-dir")
+            .arg(self.dir.join(name));
         let tls = self.dir.join("tls");
         if tls.exists() {
-            let files = [("--cluster-cert", "node.pem"), ("--cluster-key", "node.key"), ("--cluster-ca", "ca.pem")];
+            let files = [
+                ("--cluster-cert", "node.pem"),
+                ("--cluster-key", "node.key"),
+                ("--cluster-ca", "ca.pem"),
+            ];
             for (flag, file) in files {
                 command.arg(flag).arg(tls.join(file));
             }
@@ -76,7 +113,9 @@ impl TestCluster {
         let mut node = NodeProcess { child, pg: None };
         let mut lines = BufReader::new(node.child.stdout.take().expect("stdout is piped")).lines();
         loop {
-            let Some(Ok(line)) = lines.next() else { panic!("a node ended before it was ready: {:?}", node.child.wait()) };
+            let Some(Ok(line)) = lines.next() else {
+                panic!("a node ended before it was ready: {:?}", node.child.wait())
+            };
             if let Some((_, rest)) = line.split_once("postgres://root@") {
                 node.pg = rest.split('/').next().map(str::to_owned);
             }
@@ -93,15 +132,21 @@ impl TestCluster {
     }
 
     pub fn start_metas(&self) -> Vec<NodeProcess> {
-        let children: Vec<Child> =
-            self.meta.iter().enumerate().map(|(n, address)| self.spawn(&format!("meta-{n}"), "meta", address)).collect();
+        let children: Vec<Child> = self
+            .meta
+            .iter()
+            .enumerate()
+            .map(|(n, address)| self.spawn(&format!("meta-{n}"), "meta", address))
+            .collect();
         children.into_iter().map(Self::await_ready).collect()
     }
 }
 
 pub async fn connect(node: &NodeProcess) -> Client {
     let pg = node.pg.as_ref().expect("a frontend");
-    let (client, connection) = tokio_postgres::connect(&format!("postgres://root@{pg}/dev"), NoTls).await.expect("connects");
+    let (client, connection) = tokio_postgres::connect(&format!("postgres://root@{pg}/dev"), NoTls)
+        .await
+        .expect("connects");
     tokio::spawn(async move {
         let _ = connection.await;
     });

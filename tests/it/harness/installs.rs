@@ -5,10 +5,19 @@ use std::process::{Command, Stdio};
 
 /// A Python environment with these packages, made once beside the build's files.
 pub fn python(name: &str, packages: &[&str]) -> PathBuf {
-    install(name, &packages.join("\n"), "python3 with venv (Debian: python3-venv) and access to PyPI", |home| {
-        succeeds(Command::new("python3").args(["-m", "venv"]).arg(home))
-            && succeeds(Command::new(home.join("bin/pip")).args(["install", "-q", "--no-compile"]).args(packages))
-    })
+    install(
+        name,
+        &packages.join("\n"),
+        "python3 with venv (Debian: python3-venv) and access to PyPI",
+        |home| {
+            succeeds(Command::new("python3").args(["-m", "venv"]).arg(home))
+                && succeeds(
+                    Command::new(home.join("bin/pip"))
+                        .args(["install", "-q", "--no-compile"])
+                        .args(packages),
+                )
+        },
+    )
 }
 
 pub fn succeeds(command: &mut Command) -> bool {
@@ -16,14 +25,26 @@ pub fn succeeds(command: &mut Command) -> bool {
 }
 
 /// The folder that `attempt` fills, once for all test processes, and again when its `contents` change.
-pub fn install(name: &str, contents: &str, needs: &str, attempt: impl Fn(&Path) -> bool) -> PathBuf {
+pub fn install(
+    name: &str,
+    contents: &str,
+    needs: &str,
+    attempt: impl Fn(&Path) -> bool,
+) -> PathBuf {
     install_in(Path::new(env!("CARGO_TARGET_TMPDIR")), name, contents, needs, attempt)
 }
 
 /// Like `install`, in another parent directory than the build's.
-pub fn install_in(parent: &Path, name: &str, contents: &str, needs: &str, attempt: impl Fn(&Path) -> bool) -> PathBuf {
+pub fn install_in(
+    parent: &Path,
+    name: &str,
+    contents: &str,
+    needs: &str,
+    attempt: impl Fn(&Path) -> bool,
+) -> PathBuf {
     let home = parent.join(name);
-    let lock = std::fs::File::create(home.with_file_name(format!("{name}.lock"))).expect("a file can be written");
+    let lock = std::fs::File::create(home.with_file_name(format!("{name}.lock")))
+        .expect("a file can be written");
     lock.lock().expect("a lock");
     let complete = home.join("complete");
     if !std::fs::read_to_string(&complete).is_ok_and(|installed| installed == contents) {

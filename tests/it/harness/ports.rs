@@ -12,7 +12,10 @@ const BLOCK_SIZE: u16 = 20;
 
 /// Reserves a block among all test processes. The lock is a UDP socket on its first port, held until this process exits.
 fn reserve_block() -> Range<u16> {
-    let lock = PORTS.step_by(usize::from(BLOCK_SIZE)).find_map(|port| UdpSocket::bind(("127.0.0.1", port)).ok()).expect("a free block");
+    let lock = PORTS
+        .step_by(usize::from(BLOCK_SIZE))
+        .find_map(|port| UdpSocket::bind(("127.0.0.1", port)).ok())
+        .expect("a free block");
     let first = lock.local_addr().expect("an address").port();
     std::mem::forget(lock);
     first..first + BLOCK_SIZE

@@ -24,11 +24,17 @@ pub struct PostgresServer {
 
 fn installed_initdb() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    if let Some(found) = std::env::split_paths(&path).find_map(|folder| folder.join("initdb").canonicalize().ok()) {
+    if let Some(found) =
+        std::env::split_paths(&path).find_map(|folder| folder.join("initdb").canonicalize().ok())
+    {
         return Some(found);
     }
     let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?;
-    versions.flatten().map(|version| version.path().join("bin/initdb")).filter(|program| program.is_file()).max()
+    versions
+        .flatten()
+        .map(|version| version.path().join("bin/initdb"))
+        .filter(|program| program.is_file())
+        .max()
 }
 
 /// The directory with `initdb` and `postgres`.
@@ -40,16 +46,30 @@ fn programs() -> PathBuf {
         return initdb.parent().expect("a directory").to_owned();
     }
     // The build directory may be unreadable for `NOBODY`.
-    let home = install_in(&std::env::temp_dir(), "eddyline-test-reference", PACKAGE, "PostgreSQL or micromamba on the PATH", |home| {
-        succeeds(Command::new("micromamba").args(["create", "-y", "--always-copy", "-c", "conda-forge", PACKAGE, "-p"]).arg(home))
-    });
+    let home = install_in(
+        &std::env::temp_dir(),
+        "eddyline-test-reference",
+        PACKAGE,
+        "PostgreSQL or micromamba on the PATH",
+        |home| {
+            succeeds(
+                Command::new("micromamba")
+                    .args(["create", "-y", "--always-copy", "-c", "conda-forge", PACKAGE, "-p"])
+                    .arg(home),
+            )
+        },
+    );
     home.join("bin")
 }
 
 impl PostgresServer {
     /// A second reference for tests that have one of their own: in nightly runs, and with `EDDYLINE_POSTGRES`.
     pub async fn start_if_requested() -> Option<PostgresServer> {
-        if nightly() || std::env::var_os("EDDYLINE_POSTGRES").is_some() { Some(Self::start().await) } else { None }
+        if nightly() || std::env::var_os("EDDYLINE_POSTGRES").is_some() {
+            Some(Self::start().await)
+        } else {
+            None
+        }
     }
 
     /// Panics if PostgreSQL can be neither found nor installed.
@@ -61,7 +81,8 @@ impl PostgresServer {
         let dir = tempfile::tempdir().expect("a directory");
         let is_root = dir.path().metadata().expect("the directory exists").uid() == 0;
         if is_root {
-            std::os::unix::fs::chown(dir.path(), Some(NOBODY), Some(NOBODY)).expect("root may change the owner");
+            std::os::unix::fs::chown(dir.path(), Some(NOBODY), Some(NOBODY))
+                .expect("root may change the owner");
         }
         let command = |name: &str| {
             let mut command = Command::new(programs.join(name));
@@ -72,12 +93,28 @@ impl PostgresServer {
             command
         };
         assert!(
-            succeeds(command("initdb").args(["-U", "root", "-A", "trust", "-E", "UTF8", "--locale=C", "--lc-ctype=C.UTF-8", "-N"])),
+            succeeds(command("initdb").args([
+                "-U",
+                "root",
+                "-A",
+                "trust",
+                "-E",
+                "UTF8",
+                "--locale=C",
+                "--lc-ctype=C.UTF-8",
+                "-N"
+            ])),
             "initdb failed"
         );
         let mut server = command("postgres");
         // It listens only on a Unix socket in its directory.
-        server.arg("-k").arg(dir.path()).args(["--port=5432", "--listen_addresses=", "--fsync=off", "--jit=off", "--timezone=UTC"]);
+        server.arg("-k").arg(dir.path()).args([
+            "--port=5432",
+            "--listen_addresses=",
+            "--fsync=off",
+            "--jit=off",
+            "--timezone=UTC",
+        ]);
         let child = server.stderr(Stdio::null()).spawn().expect("postgres starts");
         let parameters = format!("host='{}' user=root dbname=postgres", dir.path().display());
         let found = PostgresServer { parameters, running: Some((child, dir)) };
@@ -91,11 +128,14 @@ impl PostgresServer {
 
     /// A client that works in a schema of its own, empty at first.
     pub async fn connect(&self, schema: &str) -> Client {
-        let (client, connection) = tokio_postgres::connect(&self.parameters, NoTls).await.expect("PostgreSQL answers");
+        let (client, connection) =
+            tokio_postgres::connect(&self.parameters, NoTls).await.expect("PostgreSQL answers");
         tokio::spawn(async move {
             let _ = connection.await;
         });
-        let fresh = format!("DROP SCHEMA IF EXISTS {schema} CASCADE; CREATE SCHEMA {schema}; SET search_path = {schema}");
+        let fresh = format!(
+            "DROP SCHEMA IF EXISTS {schema} CASCADE; CREATE SCHEMA {schema}; SET search_path = {schema}"
+        );
         client.batch_execute(&fresh).await.unwrap_or_else(|e| panic!("{}", error_text(&e)));
         client
     }

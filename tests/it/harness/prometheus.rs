@@ -19,10 +19,20 @@ impl PrometheusServer {
         let file = dir.join("prometheus.yml");
         std::fs::write(&file, config).expect("written");
         let address = free_address();
-        let mut command = Command::new(std::env::var("EDDYLINE_PROMETHEUS").unwrap_or_else(|_| "prometheus".into()));
-        command.arg(format!("--config.file={}", file.display())).arg(format!("--storage.tsdb.path={}", dir.join("tsdb").display()));
-        command.arg(format!("--web.listen-address={address}")).stdout(Stdio::null()).stderr(Stdio::null());
-        PrometheusServer { child: command.spawn().expect("this test needs the package \"prometheus\""), address }
+        let mut command = Command::new(
+            std::env::var("EDDYLINE_PROMETHEUS").unwrap_or_else(|_| "prometheus".into()),
+        );
+        command
+            .arg(format!("--config.file={}", file.display()))
+            .arg(format!("--storage.tsdb.path={}", dir.join("tsdb").display()));
+        command
+            .arg(format!("--web.listen-address={address}"))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        PrometheusServer {
+            child: command.spawn().expect("this test needs the package \"prometheus\""),
+            address,
+        }
     }
 }
 

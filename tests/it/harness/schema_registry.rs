@@ -40,21 +40,31 @@ fn answer(connection: TcpStream, schemas: &[(u32, &str, String)]) {
                 break;
             }
             // user:password
-            allowed |= header.trim_end().eq_ignore_ascii_case("authorization: basic dXNlcjpwYXNzd29yZA==");
+            allowed |=
+                header.trim_end().eq_ignore_ascii_case("authorization: basic dXNlcjpwYXNzd29yZA==");
         }
         let path = request.split(' ').nth(1).unwrap_or_default();
         let found = match path.trim_start_matches('/').split('/').collect::<Vec<_>>().as_slice() {
             ["schemas", "ids", id] => schemas.iter().find(|(n, ..)| n.to_string() == *id),
-            ["subjects", subject, "versions", "latest"] => schemas.iter().rev().find(|(_, s, _)| s == subject),
+            ["subjects", subject, "versions", "latest"] => {
+                schemas.iter().rev().find(|(_, s, _)| s == subject)
+            }
             _ => None,
         };
         let (status, body) = match found {
-            _ if !allowed => ("401 Unauthorized", json!({"error_code": 401, "message": "who are you?"})),
-            Some((id, subject, schema)) => ("200 OK", json!({"id": id, "subject": subject, "version": 1, "schema": schema})),
+            _ if !allowed => {
+                ("401 Unauthorized", json!({"error_code": 401, "message": "who are you?"}))
+            }
+            Some((id, subject, schema)) => {
+                ("200 OK", json!({"id": id, "subject": subject, "version": 1, "schema": schema}))
+            }
             None => ("404 Not Found", json!({"error_code": 40403, "message": "Schema not found"})),
         };
         let body = body.to_string();
-        let head = format!("HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n", body.len());
+        let head = format!(
+            "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
         if reader.get_mut().write_all((head + &body).as_bytes()).is_err() {
             return;
         }

@@ -18,7 +18,9 @@ pub struct TestServer {
 
 /// The program under test; `EDDYLINE_PROGRAM` names another one.
 pub fn program() -> Command {
-    let mut command = Command::new(std::env::var("EDDYLINE_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_eddyline").into()));
+    let mut command = Command::new(
+        std::env::var("EDDYLINE_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_eddyline").into()),
+    );
     for (name, _) in std::env::vars().filter(|(n, _)| n.starts_with("EDDYLINE_")) {
         command.env_remove(name);
     }
@@ -28,7 +30,16 @@ pub fn program() -> Command {
 /// The command of a standalone server on free ports. Tests of failing starts run it to its end.
 pub fn standalone(data_dir: &Path) -> Command {
     let mut command = program();
-    command.args(["standalone", "--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--data-dir"]).arg(data_dir);
+    command
+        .args([
+            "standalone",
+            "--pg-listen",
+            "127.0.0.1:0",
+            "--http-listen",
+            "127.0.0.1:0",
+            "--data-dir",
+        ])
+        .arg(data_dir);
     command
 }
 
@@ -70,7 +81,9 @@ impl TestServer {
             };
             if let Some((_, rest)) = line.split_once("postgres://root@") {
                 pg = rest.split('/').next().map(str::to_owned);
-            } else if let Some((_, rest)) = line.split_once("http").and_then(|(_, rest)| rest.split_once("://")) {
+            } else if let Some((_, rest)) =
+                line.split_once("http").and_then(|(_, rest)| rest.split_once("://"))
+            {
                 http = Some(rest.trim().trim_end_matches('/').to_owned());
             }
         }
@@ -81,7 +94,10 @@ impl TestServer {
 
     /// A client of the Postgres wire.
     pub async fn connect(&self) -> Client {
-        let (client, connection) = tokio_postgres::connect(&format!("postgres://root@{}/dev", self.pg), NoTls).await.expect("connects");
+        let (client, connection) =
+            tokio_postgres::connect(&format!("postgres://root@{}/dev", self.pg), NoTls)
+                .await
+                .expect("connects");
         tokio::spawn(async move {
             let _ = connection.await;
         });
@@ -94,7 +110,13 @@ impl TestServer {
 
     /// Sends a signal, such as `-STOP`.
     pub fn signal(&self, signal: &str) {
-        assert!(Command::new("kill").args([signal, &self.pid().to_string()]).status().expect("kill runs").success());
+        assert!(
+            Command::new("kill")
+                .args([signal, &self.pid().to_string()])
+                .status()
+                .expect("kill runs")
+                .success()
+        );
     }
 
     /// See [`exit_code`].
@@ -110,7 +132,8 @@ impl TestServer {
 
     /// SIGTERM; gives the exit code.
     pub fn stop(mut self) -> Option<i32> {
-        let done = Command::new("kill").arg(self.child.id().to_string()).status().expect("kill runs");
+        let done =
+            Command::new("kill").arg(self.child.id().to_string()).status().expect("kill runs");
         assert!(done.success());
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {

@@ -6,9 +6,15 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 
 /// Rows of a query as text, NULL as `NULL`.
 pub async fn rows(client: &Client, sql: &str) -> Vec<Vec<String>> {
-    let messages = client.simple_query(sql).await.unwrap_or_else(|e| panic!("{sql}: {}", error_text(&e)));
-    let cells = |row: &tokio_postgres::SimpleQueryRow| (0..row.len()).map(|i| row.get(i).unwrap_or("NULL").to_owned()).collect();
-    messages.iter().filter_map(|m| if let SimpleQueryMessage::Row(row) = m { Some(cells(row)) } else { None }).collect()
+    let messages =
+        client.simple_query(sql).await.unwrap_or_else(|e| panic!("{sql}: {}", error_text(&e)));
+    let cells = |row: &tokio_postgres::SimpleQueryRow| {
+        (0..row.len()).map(|i| row.get(i).unwrap_or("NULL").to_owned()).collect()
+    };
+    messages
+        .iter()
+        .filter_map(|m| if let SimpleQueryMessage::Row(row) = m { Some(cells(row)) } else { None })
+        .collect()
 }
 
 /// The single value of a query.
@@ -32,11 +38,18 @@ pub async fn refused(client: &Client, sql: &str) -> (String, String) {
 
 /// SQLSTATE, message and detail.
 pub fn error_text(error: &tokio_postgres::Error) -> String {
-    error.as_db_error().map_or_else(|| error.to_string(), |e| format!("[{}] {} {:?}", e.code().code(), e.message(), e.detail()))
+    error.as_db_error().map_or_else(
+        || error.to_string(),
+        |e| format!("[{}] {} {:?}", e.code().code(), e.message(), e.detail()),
+    )
 }
 
 /// Polls a query until its rows satisfy `fits`.
-pub async fn until(client: &Client, sql: &str, fits: impl Fn(&[Vec<String>]) -> bool) -> Vec<Vec<String>> {
+pub async fn until(
+    client: &Client,
+    sql: &str,
+    fits: impl Fn(&[Vec<String>]) -> bool,
+) -> Vec<Vec<String>> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let now = rows(client, sql).await;

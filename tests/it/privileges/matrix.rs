@@ -35,9 +35,17 @@ const CREATE: Rule = Granted("GRANT CREATE ON DATABASE dev TO u");
 
 /// By variant of `BoundStatement`.
 const STATEMENTS: &[(&str, &str, Rule)] = &[
-    ("CreateRelation", "CREATE VIEW private.made AS SELECT 1 AS n", Granted("GRANT CREATE ON SCHEMA private TO u")),
+    (
+        "CreateRelation",
+        "CREATE VIEW private.made AS SELECT 1 AS n",
+        Granted("GRANT CREATE ON SCHEMA private TO u"),
+    ),
     ("CreateRelation", "CREATE MATERIALIZED VIEW u.made AS SELECT id FROM private.secrets", SELECT),
-    ("FindColumns", "CREATE TABLE private.found WITH (connector = 'kafka') FORMAT PLAIN ENCODE AVRO (schema.registry = '')", OWNER),
+    (
+        "FindColumns",
+        "CREATE TABLE private.found WITH (connector = 'kafka') FORMAT PLAIN ENCODE AVRO (schema.registry = '')",
+        OWNER,
+    ),
     ("RefreshSchema", "ALTER TABLE private.generated REFRESH SCHEMA", OWNER),
     ("Cdc", "CREATE TABLE private.captured (*) FROM private.secrets TABLE 'public.t'", OWNER),
     ("Ddl", "TRUNCATE private.spare", Granted("GRANT DELETE ON private.spare TO u")),
@@ -50,13 +58,25 @@ const STATEMENTS: &[(&str, &str, Rule)] = &[
     ("Replay", "REPLAY LATE ROWS OF private.timed INTO private.timed", OWNER),
     ("Query", "SELECT id FROM private.secrets", SELECT),
     ("Dml", "INSERT INTO private.secrets SELECT 7, 'new'", INSERT),
-    ("Dml", "INSERT INTO private.secrets SELECT 7, 'replaced'", Granted("GRANT INSERT, UPDATE ON private.secrets TO u")),
-    ("Compound", "WITH gone AS (DELETE FROM private.spare) SELECT 1", Granted("GRANT DELETE ON private.spare TO u")),
+    (
+        "Dml",
+        "INSERT INTO private.secrets SELECT 7, 'replaced'",
+        Granted("GRANT INSERT, UPDATE ON private.secrets TO u"),
+    ),
+    (
+        "Compound",
+        "WITH gone AS (DELETE FROM private.spare) SELECT 1",
+        Granted("GRANT DELETE ON private.spare TO u"),
+    ),
     ("CopyIn", "COPY private.secrets FROM STDIN", INSERT),
     ("InsertRows", "INSERT INTO private.secrets VALUES {rows}", INSERT),
     ("CopyOut", "COPY private.spare TO STDOUT", Granted("GRANT SELECT ON private.spare TO u")),
     ("Explain", "EXPLAIN SELECT * FROM private.secrets", SELECT),
-    ("ExplainExecute", "DEALLOCATE ALL; PREPARE p AS SELECT id FROM private.secrets; EXPLAIN EXECUTE p", SELECT),
+    (
+        "ExplainExecute",
+        "DEALLOCATE ALL; PREPARE p AS SELECT id FROM private.secrets; EXPLAIN EXECUTE p",
+        SELECT,
+    ),
     ("Analyze", "EXPLAIN ANALYZE SELECT * FROM private.secrets", SELECT),
     ("SetVariable", "SET timezone = 'UTC'", Anyone),
     ("SetVariable", "SET ROLE keeper", OWNER),
@@ -72,9 +92,17 @@ const STATEMENTS: &[(&str, &str, Rule)] = &[
     ("Node", "ALTER SYSTEM REMOVE NODE 77", Superuser),
     ("VerifyStore", "VERIFY STORE", Superuser),
     ("ShowDefinitions", "SHOW DEFINITIONS", Anyone),
-    ("Apply", "APPLY FILES ('a.sql' = 'CREATE MATERIALIZED VIEW u.applied AS SELECT id FROM private.secrets')", SELECT),
+    (
+        "Apply",
+        "APPLY FILES ('a.sql' = 'CREATE MATERIALIZED VIEW u.applied AS SELECT id FROM private.secrets')",
+        SELECT,
+    ),
     ("Compact", "VACUUM FULL", Superuser),
-    ("Transaction", "BEGIN; LOCK private.secrets; COMMIT", Granted("GRANT UPDATE ON private.secrets TO u")),
+    (
+        "Transaction",
+        "BEGIN; LOCK private.secrets; COMMIT",
+        Granted("GRANT UPDATE ON private.secrets TO u"),
+    ),
     ("Prepare", "DEALLOCATE ALL; PREPARE p AS SELECT id FROM private.secrets", SELECT),
     ("Execute", "DEALLOCATE ALL; PREPARE p AS SELECT id FROM private.secrets; EXECUTE p", SELECT),
     ("Deallocate", "DEALLOCATE ALL", Anyone),
@@ -108,10 +136,18 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("SetOwner", "ALTER TABLE private.renamed OWNER TO u", OWNER),
     ("CreateToken", "CREATE TOKEN own", Anyone),
     ("DropToken", "DROP TOKEN made", Superuser),
-    ("GrantDefault", "ALTER DEFAULT PRIVILEGES FOR ROLE keeper GRANT USAGE ON SEQUENCES TO PUBLIC", OWNER),
+    (
+        "GrantDefault",
+        "ALTER DEFAULT PRIVILEGES FOR ROLE keeper GRANT USAGE ON SEQUENCES TO PUBLIC",
+        OWNER,
+    ),
     ("Follow", "SUBSCRIBE TO private.secrets UP TO 1", SELECT),
     ("SetCursor", "DECLARE c SUBSCRIPTION CURSOR FOR private.feed SINCE last", SELECT),
-    ("AdvanceCursor", "DECLARE c SUBSCRIPTION CURSOR FOR private.feed SINCE last; FETCH c; CLOSE c", SELECT),
+    (
+        "AdvanceCursor",
+        "DECLARE c SUBSCRIPTION CURSOR FOR private.feed SINCE last; FETCH c; CLOSE c",
+        SELECT,
+    ),
     ("Swap", "", Internal),
     ("AddLabel", "ALTER TYPE private.mood ADD VALUE 'glad'", OWNER),
     ("SetIncomplete", "", Internal),
@@ -121,7 +157,11 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("SetFailedJob", "", Internal),
     ("SetFaults", "", Internal),
     ("ExpirePredecessors", "", Internal),
-    ("SetBackfillRateLimit", "ALTER MATERIALIZED VIEW private.copy SET backfill_rate_limit = 1", OWNER),
+    (
+        "SetBackfillRateLimit",
+        "ALTER MATERIALIZED VIEW private.copy SET backfill_rate_limit = 1",
+        OWNER,
+    ),
     ("Batch", "", Internal),
     ("Publish", "", Internal),
     ("Drop", "DROP SEQUENCE private.counter", OWNER),
@@ -144,7 +184,12 @@ const ROUTES: &[(&str, &str, &str, Rule)] = &[
     ("/metrics", "GET /metrics", "", Open),
     ("/openapi.json", "GET /openapi.json", "", Anyone),
     ("/v1/sql", "POST /v1/sql", r#"{"sql": "SELECT id FROM private.secrets"}"#, SELECT),
-    ("/v1/apply", "POST /v1/apply", r#"{"files": {"a": "CREATE MATERIALIZED VIEW u.posted AS SELECT id FROM private.secrets"}}"#, SELECT),
+    (
+        "/v1/apply",
+        "POST /v1/apply",
+        r#"{"files": {"a": "CREATE MATERIALIZED VIEW u.posted AS SELECT id FROM private.secrets"}}"#,
+        SELECT,
+    ),
     ("/v1/definitions", "GET /v1/definitions", "", Anyone),
     ("/v1/jobs", "GET /v1/jobs", "", Anyone),
     ("/v1/jobs/{id}", "GET /v1/jobs/{job}", "", Anyone),
@@ -153,29 +198,94 @@ const ROUTES: &[(&str, &str, &str, Rule)] = &[
     ("/v1/errors", "GET /v1/errors", "", Anyone),
     ("/v1/freshness", "GET /v1/freshness", "", Anyone),
     ("/v1/health", "GET /v1/health", "", Anyone),
-    ("/v1/views/{name}/lookup", "POST /v1/views/private.copy/lookup", r#"{"keys": [[1]]}"#, Granted("GRANT SELECT ON private.copy TO u")),
-    ("/v1/views/{name}/rows", "GET /v1/views/private.copy/rows", "", Granted("GRANT SELECT ON private.copy TO u")),
-    ("/v1/views/{name}/changes", "HEAD /v1/views/private.copy/changes", "", Granted("GRANT SELECT ON private.copy TO u")),
+    (
+        "/v1/views/{name}/lookup",
+        "POST /v1/views/private.copy/lookup",
+        r#"{"keys": [[1]]}"#,
+        Granted("GRANT SELECT ON private.copy TO u"),
+    ),
+    (
+        "/v1/views/{name}/rows",
+        "GET /v1/views/private.copy/rows",
+        "",
+        Granted("GRANT SELECT ON private.copy TO u"),
+    ),
+    (
+        "/v1/views/{name}/changes",
+        "HEAD /v1/views/private.copy/changes",
+        "",
+        Granted("GRANT SELECT ON private.copy TO u"),
+    ),
     ("/v1/tables/{name}/changes", "HEAD /v1/tables/private.secrets/changes", "", SELECT),
-    ("/v1/tables/{name}/changes", "HEAD /v1/tables/locked.open/changes", "", Granted("GRANT USAGE ON SCHEMA locked TO u")),
+    (
+        "/v1/tables/{name}/changes",
+        "HEAD /v1/tables/locked.open/changes",
+        "",
+        Granted("GRANT USAGE ON SCHEMA locked TO u"),
+    ),
     ("/v1/subscriptions/{name}/changes", "HEAD /v1/subscriptions/private.feed/changes", "", SELECT),
-    ("/v1/subscriptions/{name}/changes", "HEAD /v1/subscriptions/locked.feed/changes", "", Granted("GRANT USAGE ON SCHEMA locked TO u")),
-    ("/v1/webhooks/{table}", "POST /v1/webhooks/private.hook", r#"{"id": 1}"#, Granted("GRANT INSERT ON private.hook TO u")),
+    (
+        "/v1/subscriptions/{name}/changes",
+        "HEAD /v1/subscriptions/locked.feed/changes",
+        "",
+        Granted("GRANT USAGE ON SCHEMA locked TO u"),
+    ),
+    (
+        "/v1/webhooks/{table}",
+        "POST /v1/webhooks/private.hook",
+        r#"{"id": 1}"#,
+        Granted("GRANT INSERT ON private.hook TO u"),
+    ),
     ("/v1/tables/{name}/rows", "GET /v1/tables/private.secrets/rows", "", SELECT),
-    ("/v1/tables/{name}/rows", "GET /v1/tables/locked.open/rows", "", Granted("GRANT USAGE ON SCHEMA locked TO u")),
+    (
+        "/v1/tables/{name}/rows",
+        "GET /v1/tables/locked.open/rows",
+        "",
+        Granted("GRANT USAGE ON SCHEMA locked TO u"),
+    ),
     ("/v1/tables/{name}/rows", "POST /v1/tables/private.secrets/rows", r#"[{"id": 8}]"#, INSERT),
-    ("/v1/tables/{name}/rows", "POST /v1/tables/locked.open/rows", r#"[{"id": 8}]"#, Granted("GRANT USAGE ON SCHEMA locked TO u")),
-    ("/v1/tables/{name}/rows", "POST /v1/tables/private.open/rows", r#"[{"id": 1}]"#, Granted("GRANT UPDATE ON private.open TO u")),
-    ("/v1/tables/{name}/file", "POST /v1/tables/private.secrets/file?mode=append", r#"[{"id": 9}]"#, INSERT),
+    (
+        "/v1/tables/{name}/rows",
+        "POST /v1/tables/locked.open/rows",
+        r#"[{"id": 8}]"#,
+        Granted("GRANT USAGE ON SCHEMA locked TO u"),
+    ),
+    (
+        "/v1/tables/{name}/rows",
+        "POST /v1/tables/private.open/rows",
+        r#"[{"id": 1}]"#,
+        Granted("GRANT UPDATE ON private.open TO u"),
+    ),
+    (
+        "/v1/tables/{name}/file",
+        "POST /v1/tables/private.secrets/file?mode=append",
+        r#"[{"id": 9}]"#,
+        INSERT,
+    ),
     // The feed checks the privileges of the ticket's user.
     ("/v1/tickets", "POST /v1/tickets", r#"{"relation": "private.secrets"}"#, Anyone),
-    ("/v1/{family}/{name}", "PUT /v1/views/u.put", r#"{"query": "SELECT id FROM private.secrets"}"#, SELECT),
+    (
+        "/v1/{family}/{name}",
+        "PUT /v1/views/u.put",
+        r#"{"query": "SELECT id FROM private.secrets"}"#,
+        SELECT,
+    ),
     ("/v1/{family}/{name}", "PATCH /v1/tables/private.generated", r#"{"paused": true}"#, OWNER),
-    ("/v1/tables/{name}/lookup", "POST /v1/tables/private.secrets/lookup", r#"{"keys": [[1]]}"#, SELECT),
+    (
+        "/v1/tables/{name}/lookup",
+        "POST /v1/tables/private.secrets/lookup",
+        r#"{"keys": [[1]]}"#,
+        SELECT,
+    ),
     ("/v1/{family}/{name}", "GET /v1/views/private.copy", "", Anyone),
     ("/v1/{family}/{name}", "DELETE /v1/views/private.constant", "", OWNER),
     ("/v1/{family}", "GET /v1/sinks", "", Anyone),
-    ("/v1/{family}", "POST /v1/views", r#"{"name": "u.made", "query": "SELECT id FROM private.secrets"}"#, SELECT),
+    (
+        "/v1/{family}",
+        "POST /v1/views",
+        r#"{"name": "u.made", "query": "SELECT id FROM private.secrets"}"#,
+        SELECT,
+    ),
 ];
 
 /// What a restricted role sees of a table of `eddy_catalog`.
@@ -263,7 +373,10 @@ impl Fixture {
              (SELECT count(*) FROM eddy_catalog.sinks WHERE last_error LIKE '%{MARKER}%')"
         );
         until(&root, &planted, |rows| rows == [["t", "1"]]).await;
-        let job = rows(&root, "SELECT id FROM eddy_catalog.jobs WHERE name = 'copy'").await.remove(0).remove(0);
+        let job = rows(&root, "SELECT id FROM eddy_catalog.jobs WHERE name = 'copy'")
+            .await
+            .remove(0)
+            .remove(0);
         Fixture { server, root, job, dir }
     }
 
@@ -292,16 +405,32 @@ impl Fixture {
         let line = line.replace("{job}", &self.job);
         let (method, path) = line.split_once(' ').expect("a method");
         let header = user.map(|user| format!("Basic {}", BASE64.encode(format!("{user}:{user}"))));
-        let headers: Vec<(&str, &str)> = header.iter().map(|header| ("authorization", header.as_str())).collect();
-        let answer = request_with(&self.server.http, method, path, &headers, serde_json::from_str::<Value>(body).ok().as_ref());
+        let headers: Vec<(&str, &str)> =
+            header.iter().map(|header| ("authorization", header.as_str())).collect();
+        let answer = request_with(
+            &self.server.http,
+            method,
+            path,
+            &headers,
+            serde_json::from_str::<Value>(body).ok().as_ref(),
+        );
         (answer.status, answer.body)
     }
 }
 
 /// The variants of an enum in a source file.
 fn variants(source: &str, name: &str) -> BTreeSet<String> {
-    let body = source.split_once(&format!("pub enum {name} {{\n")).expect("the enum").1.split_once("\n}").expect("its end").0;
-    let names = body.lines().filter_map(|line| line.strip_prefix("    ")).filter(|line| line.starts_with(char::is_uppercase));
+    let body = source
+        .split_once(&format!("pub enum {name} {{\n"))
+        .expect("the enum")
+        .1
+        .split_once("\n}")
+        .expect("its end")
+        .0;
+    let names = body
+        .lines()
+        .filter_map(|line| line.strip_prefix("    "))
+        .filter(|line| line.starts_with(char::is_uppercase));
     names.map(|line| line.chars().take_while(|c| c.is_alphanumeric()).collect()).collect()
 }
 
@@ -311,8 +440,10 @@ fn names<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn every_statement_has_a_rule_that_holds() {
-    let mut statements = variants(include_str!("../../../src/sql/statement/mod.rs"), "BoundStatement");
-    statements.extend(variants(include_str!("../../../src/sql/statement/admin.rs"), "AdminCommand"));
+    let mut statements =
+        variants(include_str!("../../../src/sql/statement/mod.rs"), "BoundStatement");
+    statements
+        .extend(variants(include_str!("../../../src/sql/statement/admin.rs"), "AdminCommand"));
     assert_eq!(statements, names(STATEMENTS.iter().map(|rule| rule.0)));
     assert_eq!(
         variants(include_str!("../../../src/protocol/catalog/change.rs"), "CatalogChange"),
@@ -320,12 +451,16 @@ async fn every_statement_has_a_rule_that_holds() {
     );
     let fixture = Fixture::start().await;
     let many: Vec<String> = (100..3100).map(|id| format!("({id}, 'x')")).collect();
-    for (_, sql, rule) in STATEMENTS.iter().chain(CHANGES).filter(|(_, _, rule)| !matches!(rule, Internal)) {
+    for (_, sql, rule) in
+        STATEMENTS.iter().chain(CHANGES).filter(|(_, _, rule)| !matches!(rule, Internal))
+    {
         let text = sql.replace("{job}", &fixture.job).replace("{rows}", &many.join(", "));
         let attempt = async || {
             let u = login(&fixture.server, "u", "u").await.unwrap();
             let done = match sql {
-                _ if sql.contains("STDIN") => u.copy_in::<_, bytes::Bytes>(&text).await.map(|_| String::new()),
+                _ if sql.contains("STDIN") => {
+                    u.copy_in::<_, bytes::Bytes>(&text).await.map(|_| String::new())
+                }
                 _ if sql.contains("STDOUT") => u.copy_out(&text).await.map(|_| String::new()),
                 _ => u.simple_query(&text).await.map(|messages| format!("{messages:?}")),
             };
@@ -368,10 +503,19 @@ async fn every_route_has_a_rule_that_holds() {
 async fn every_catalog_table_has_a_rule_and_shows_no_hidden_value() {
     let fixture = Fixture::start().await;
     let (root, u) = (&fixture.root, login(&fixture.server, "u", "u").await.unwrap());
-    let own = rows(root, "SELECT table_name FROM information_schema.tables WHERE table_schema = 'eddy_catalog'").await;
-    assert_eq!(names(own.iter().map(|row| row[0].as_str())), names(TABLES.iter().map(|rule| rule.0)));
+    let own = rows(
+        root,
+        "SELECT table_name FROM information_schema.tables WHERE table_schema = 'eddy_catalog'",
+    )
+    .await;
+    assert_eq!(
+        names(own.iter().map(|row| row[0].as_str())),
+        names(TABLES.iter().map(|rule| rule.0))
+    );
     for (table, visible) in TABLES {
-        let count = |condition: String| format!("SELECT count(*) FROM eddy_catalog.{table} WHERE {condition}");
+        let count = |condition: String| {
+            format!("SELECT count(*) FROM eddy_catalog.{table} WHERE {condition}")
+        };
         match visible {
             Visible::All => {}
             Visible::Rows(own) => {
@@ -392,7 +536,9 @@ async fn every_catalog_table_has_a_rule_and_shows_no_hidden_value() {
     let system = "SELECT table_schema || '.' || table_name FROM information_schema.tables \
                   WHERE table_schema IN ('eddy_catalog', 'pg_catalog', 'information_schema')";
     let mut all = names(rows(&u, system).await.iter().map(|row| row[0].as_str()));
-    all.extend(eddyline_serving::system::postgres::NAMES.iter().map(|name| format!("pg_catalog.{name}")));
+    all.extend(
+        eddyline_serving::system::postgres::NAMES.iter().map(|name| format!("pg_catalog.{name}")),
+    );
     for table in all {
         let text = format!("{:?}", rows(&u, &format!("SELECT * FROM {table}")).await);
         let hexadecimal: String = MARKER.bytes().map(|byte| format!("{byte:02x}")).collect();
@@ -418,7 +564,11 @@ async fn every_catalog_table_has_a_rule_and_shows_no_hidden_value() {
 #[tokio::test]
 async fn the_reason_of_a_failure_is_for_those_who_may_read_its_inputs() {
     let dir = tempfile::tempdir().unwrap();
-    let server = TestServer::start_with(dir.path(), &[], &[("EDDYLINE_FAILPOINTS", "actors_operator@2=error(1)")]);
+    let server = TestServer::start_with(
+        dir.path(),
+        &[],
+        &[("EDDYLINE_FAILPOINTS", "actors_operator@2=error(1)")],
+    );
     let root = server.connect().await;
     for sql in [
         "CREATE TABLE t (k int PRIMARY KEY)",
@@ -433,11 +583,29 @@ async fn the_reason_of_a_failure_is_for_those_who_may_read_its_inputs() {
     let all = until(&root, reasons, |rows| rows.len() == 2).await;
     let u = login(&server, "u", "u").await.unwrap();
     let header = format!("Basic {}", BASE64.encode("u:u"));
-    let described = || request_with(&server.http, "GET", "/v1/views/bad", &[("authorization", &header)], None).json()["reason"].clone();
-    assert_eq!(rows(&u, reasons).await, [["<insufficient privilege>"], ["<insufficient privilege>"]]);
+    let described = || {
+        request_with(&server.http, "GET", "/v1/views/bad", &[("authorization", &header)], None)
+            .json()["reason"]
+            .clone()
+    };
+    assert_eq!(
+        rows(&u, reasons).await,
+        [["<insufficient privilege>"], ["<insufficient privilege>"]]
+    );
     assert_eq!(described(), "<insufficient privilege>");
-    let reader = async || error_text(&u.simple_query("CREATE MATERIALIZED VIEW later AS SELECT k FROM bad").await.unwrap_err());
-    assert!(reader().await.contains("<insufficient privilege>") && !reader().await.contains("fail point"), "{}", reader().await);
+    let reader = async || {
+        error_text(
+            &u.simple_query("CREATE MATERIALIZED VIEW later AS SELECT k FROM bad")
+                .await
+                .unwrap_err(),
+        )
+    };
+    assert!(
+        reader().await.contains("<insufficient privilege>")
+            && !reader().await.contains("fail point"),
+        "{}",
+        reader().await
+    );
     run(&root, "GRANT SELECT ON t TO u").await;
     assert_eq!(rows(&u, reasons).await, all);
     assert_eq!(described(), all[0][0]);

@@ -32,7 +32,10 @@ const SCHEMA: [&str; 6] = [
 const VIEWS: [(&str, &str); 3] = [
     ("parts", "SELECT part, count(*) AS rows, sum(n) AS n FROM log GROUP BY part"),
     ("money", "SELECT sum(balance) AS total FROM accounts"),
-    ("both", "SELECT a.id, count(*) AS rows, max(a.balance) AS balance FROM accounts a JOIN log l ON l.part = a.id GROUP BY a.id"),
+    (
+        "both",
+        "SELECT a.id, count(*) AS rows, max(a.balance) AS balance FROM accounts a JOIN log l ON l.part = a.id GROUP BY a.id",
+    ),
 ];
 
 pub struct SimulatedClient<'h> {
@@ -44,9 +47,19 @@ pub struct SimulatedClient<'h> {
 type Rows = Vec<Vec<String>>;
 
 impl<'h> SimulatedClient<'h> {
-    pub async fn connect(name: String, frontend: &Frontend, history: &'h SimulationHistory) -> Result<Self> {
+    pub async fn connect(
+        name: String,
+        frontend: &Frontend,
+        history: &'h SimulationHistory,
+    ) -> Result<Self> {
         let (user, database, peer) = ("root".into(), "dev".into(), name.clone());
-        let session = frontend.open(SessionOptions { protocol: ClientProtocol::Postgres, user, database, peer, settings: vec![] })?;
+        let session = frontend.open(SessionOptions {
+            protocol: ClientProtocol::Postgres,
+            user,
+            database,
+            peer,
+            settings: vec![],
+        })?;
         let mut client = SimulatedClient { name, session, history };
         client.query(SET_TIMEOUT).await?;
         Ok(client)
@@ -68,8 +81,15 @@ impl<'h> SimulatedClient<'h> {
             rows.clear();
             for batch in outcome.rows.try_collect::<Vec<_>>().await? {
                 let options = FormatOptions::default().with_null("NULL");
-                let columns: Vec<_> = batch.columns().iter().map(|c| ArrayFormatter::try_new(c, &options).expect("a text")).collect();
-                rows.extend((0..batch.num_rows()).map(|row| columns.iter().map(|c| c.value(row).to_string()).collect()));
+                let columns: Vec<_> = batch
+                    .columns()
+                    .iter()
+                    .map(|c| ArrayFormatter::try_new(c, &options).expect("a text"))
+                    .collect();
+                rows.extend(
+                    (0..batch.num_rows())
+                        .map(|row| columns.iter().map(|c| c.value(row).to_string()).collect()),
+                );
             }
         }
         Ok(rows)
@@ -88,7 +108,10 @@ impl<'h> SimulatedClient<'h> {
         let (mut n, mut known) = (self.next_row(), Vec::new());
         while self.goes_on() {
             self.history.row(&self.name, n, SimulatedWriteOutcome::Unknown);
-            match self.query(&format!("INSERT INTO log VALUES ('{}', {n}, {})", self.name, n % 8)).await {
+            match self
+                .query(&format!("INSERT INTO log VALUES ('{}', {n}, {})", self.name, n % 8))
+                .await
+            {
                 Ok(_) => {
                     self.history.row(&self.name, n, SimulatedWriteOutcome::Written);
                     self.history.done(&self.name);
@@ -105,10 +128,15 @@ impl<'h> SimulatedClient<'h> {
             clock::sleep(THINKING).await;
             n += 1;
             if n % 8 == 0 {
-                match self.query(&format!("SELECT n FROM log WHERE client = '{}'", self.name)).await {
+                match self.query(&format!("SELECT n FROM log WHERE client = '{}'", self.name)).await
+                {
                     Ok(rows) => known.iter().for_each(|n| {
                         let found = rows.iter().filter(|row| row[0] == n.to_string()).count();
-                        assert_eq!(found, 1, "{} has written row {n} and finds it {found} times", self.name);
+                        assert_eq!(
+                            found, 1,
+                            "{} has written row {n} and finds it {found} times",
+                            self.name
+                        );
                     }),
                     Err(error) => self.failed("reads its rows", &error),
                 }
@@ -118,7 +146,11 @@ impl<'h> SimulatedClient<'h> {
 
     fn next_row(&self) -> u64 {
         let rows = self.history.rows();
-        rows.keys().filter(|(client, _)| *client == self.name).map(|(_, n)| n + 1).max().unwrap_or(0)
+        rows.keys()
+            .filter(|(client, _)| *client == self.name)
+            .map(|(_, n)| n + 1)
+            .max()
+            .unwrap_or(0)
     }
 
     /// Moves money between accounts, in blocks.
@@ -167,7 +199,11 @@ impl<'h> SimulatedClient<'h> {
         assert!(found.is_empty(), "{}: view {view} is not its query: {found:?}", self.name);
         if view == "money" {
             let total = self.query("SELECT total FROM money").await?;
-            assert!(total.is_empty() || total == [[MONEY.to_string()]], "{}: {total:?} is not all money", self.name);
+            assert!(
+                total.is_empty() || total == [[MONEY.to_string()]],
+                "{}: {total:?} is not all money",
+                self.name
+            );
         }
         Ok(())
     }
@@ -186,7 +222,9 @@ impl<'h> SimulatedClient<'h> {
                 },
                 Err(error) => self.failed(&format!("creates {name}"), &error),
             }
-            while let Err(error) = self.query(&format!("DROP MATERIALIZED VIEW IF EXISTS {name}")).await {
+            while let Err(error) =
+                self.query(&format!("DROP MATERIALIZED VIEW IF EXISTS {name}")).await
+            {
                 self.failed(&format!("drops {name}"), &error);
                 clock::sleep(PAUSE).await;
             }
@@ -198,7 +236,10 @@ impl<'h> SimulatedClient<'h> {
     async fn check(&mut self) -> Result<()> {
         let found = self.query("SELECT client, n, count(*) FROM log GROUP BY client, n").await?;
         for ((client, n), fate) in self.history.rows() {
-            let count = found.iter().find(|row| row[0] == client && row[1] == n.to_string()).map_or("0", |row| &row[2]);
+            let count = found
+                .iter()
+                .find(|row| row[0] == client && row[1] == n.to_string())
+                .map_or("0", |row| &row[2]);
             let is_right = match fate {
                 SimulatedWriteOutcome::Written => count == "1",
                 SimulatedWriteOutcome::Refused => count == "0",
@@ -214,9 +255,15 @@ impl<'h> SimulatedClient<'h> {
             // A lagging node may have verified an old version. Real damage stays, and the world then fails for lack of progress.
             return Err(Error::unavailable(format!("the store has problems: {problems:?}")));
         }
-        let left = self.query("SELECT name, status FROM eddy_catalog.jobs WHERE status <> 'running'").await?;
+        let left = self
+            .query("SELECT name, status FROM eddy_catalog.jobs WHERE status <> 'running'")
+            .await?;
         // After a fault of the store they start again in a moment.
-        if left.is_empty() { Ok(()) } else { Err(Error::unavailable(format!("jobs that do not run: {left:?}"))) }
+        if left.is_empty() {
+            Ok(())
+        } else {
+            Err(Error::unavailable(format!("jobs that do not run: {left:?}")))
+        }
     }
 }
 

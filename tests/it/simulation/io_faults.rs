@@ -37,8 +37,18 @@ impl IoFaults {
     pub fn new(seed: u64, per_mille: u32, longest_delay: Duration) -> Arc<Self> {
         let (is_enabled, processes, outages, counts) = Default::default();
         let mut random = seeded(!seed);
-        let congested = ["", "meta.request", "meta.request", "store.reply", "log.fsync"][random.random_range(0..5)];
-        Arc::new(IoFaults { random: Mutex::new(random), congested, per_mille, longest_delay, is_enabled, processes, outages, counts })
+        let congested = ["", "meta.request", "meta.request", "store.reply", "log.fsync"]
+            [random.random_range(0..5)];
+        Arc::new(IoFaults {
+            random: Mutex::new(random),
+            congested,
+            per_mille,
+            longest_delay,
+            is_enabled,
+            processes,
+            outages,
+            counts,
+        })
     }
 
     pub fn enable(&self, is_enabled: bool) {
@@ -63,9 +73,15 @@ impl IoFaults {
     }
 
     /// Runs one process of a node until it exits or is killed; returns the reason when the node may start again.
-    pub async fn run_process(self: &Arc<Self>, node: &'static str, main: BoxFuture<'static, String>) -> String {
+    pub async fn run_process(
+        self: &Arc<Self>,
+        node: &'static str,
+        main: BoxFuture<'static, String>,
+    ) -> String {
         let faults = Arc::downgrade(self);
-        let process = SimulatedProcess::new(move |point| faults.upgrade().map(|faults| faults.at(node, point)).unwrap_or_default());
+        let process = SimulatedProcess::new(move |point| {
+            faults.upgrade().map(|faults| faults.at(node, point)).unwrap_or_default()
+        });
         self.processes.lock().insert(node, process.clone());
         let mut main = spawn::task("main", process.clone().run(main));
         let exit = loop {
@@ -95,12 +111,23 @@ impl IoFaults {
             self.count(&format!("{point} delayed"), 1);
         }
         if point == self.congested && random.random_ratio(1, 6) {
-            disturbance.delay += self.longest_delay.min(Duration::from_secs(40)).mul_f64(random.random_range(0.0..0.2));
+            disturbance.delay += self
+                .longest_delay
+                .min(Duration::from_secs(40))
+                .mul_f64(random.random_range(0.0..0.2));
         }
-        let is_refused = point == "store.request" && self.outages.lock().get(node).is_some_and(|until| clock::now() < *until);
+        let is_refused = point == "store.request"
+            && self.outages.lock().get(node).is_some_and(|until| clock::now() < *until);
         // An error of the log ends the process.
-        if is_refused || random.random_ratio(self.per_mille, if point.starts_with("log.") { 8000 } else { 1000 }) {
-            disturbance.error = Some(std::io::Error::from_raw_os_error(if random.random() { libc::EIO } else { libc::ENOSPC }));
+        if is_refused
+            || random
+                .random_ratio(self.per_mille, if point.starts_with("log.") { 8000 } else { 1000 })
+        {
+            disturbance.error = Some(std::io::Error::from_raw_os_error(if random.random() {
+                libc::EIO
+            } else {
+                libc::ENOSPC
+            }));
             self.count(&format!("{point} failed"), 1);
         }
         disturbance

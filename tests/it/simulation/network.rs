@@ -50,7 +50,11 @@ struct PipeListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<Socket>>);
 impl SocketFactory for PipeNetwork {
     async fn connect(&self, address: &str) -> Result<Socket> {
         let (near, far) = tokio::io::duplex(1 << 16);
-        self.listeners.lock().get(address).and_then(|listener| listener.send(Box::new(far)).ok()).ok_or(ErrorKind::ConnectionRefused)?;
+        self.listeners
+            .lock()
+            .get(address)
+            .and_then(|listener| listener.send(Box::new(far)).ok())
+            .ok_or(ErrorKind::ConnectionRefused)?;
         Ok(Box::new(near))
     }
 

@@ -83,15 +83,31 @@ pub async fn run(
     };
     let config = Config { cluster: Some(cluster), ..config(&dir) };
     loop {
-        let exit = faults.run_process(name, serve(name, role, config.clone(), objects.clone(), history.clone()).boxed()).await;
+        let exit = faults
+            .run_process(
+                name,
+                serve(name, role, config.clone(), objects.clone(), history.clone()).boxed(),
+            )
+            .await;
         history.note(name, &format!("exits: {exit}"));
     }
 }
 
 /// One process; returns why it exits.
-async fn serve(name: &'static str, role: NodeRole, config: Config, objects: ObjectStorage, history: Arc<SimulationHistory>) -> String {
+async fn serve(
+    name: &'static str,
+    role: NodeRole,
+    config: Config,
+    objects: ObjectStorage,
+    history: Arc<SimulationHistory>,
+) -> String {
     let (garbage_interval, reader_grace) = (Duration::from_secs(2), Duration::from_secs(8));
-    let infrastructure = Infrastructure { objects, transport: RpcTransport::over(Arc::new(SimulatedTcp)), garbage_interval, reader_grace };
+    let infrastructure = Infrastructure {
+        objects,
+        transport: RpcTransport::over(Arc::new(SimulatedTcp)),
+        garbage_interval,
+        reader_grace,
+    };
     let core = match Core::start(&config, infrastructure).await {
         Ok(core) => core,
         Err(error) => return format!("{error:#}"),
@@ -100,7 +116,9 @@ async fn serve(name: &'static str, role: NodeRole, config: Config, objects: Obje
     if role == NodeRole::Frontend {
         // In a task, whose sessions end within the node's runtime.
         let (frontend, history) = (core.frontend().clone(), history.clone());
-        spawn::task("clients", async move { clients::run(name, &frontend, &history).await }).await.expect("the clients find nothing wrong");
+        spawn::task("clients", async move { clients::run(name, &frontend, &history).await })
+            .await
+            .expect("the clients find nothing wrong");
     }
     core.halted().await.to_string()
 }

@@ -84,8 +84,13 @@ impl World {
             "worker3" => vec![NodeRole::Compactor],
             _ => vec![NodeRole::Compute, NodeRole::Compactor],
         };
-        let cluster =
-            ClusterConfig { roles, meta: vec!["main".into()], listen: ([0, 0, 0, 0], 0).into(), advertise: node.into(), tls: None };
+        let cluster = ClusterConfig {
+            roles,
+            meta: vec!["main".into()],
+            listen: ([0, 0, 0, 0], 0).into(),
+            advertise: node.into(),
+            tls: None,
+        };
         let (cluster, parallelism) = if self.is_cluster { (Some(cluster), 2) } else { (None, 1) };
         let config = Config {
             cluster,
@@ -100,7 +105,13 @@ impl World {
         spawn::task("supervisor", async move {
             let mut exit = String::new();
             while !exit.contains("belongs to another database") {
-                exit = world.faults.run_process(node, world.clone().serve(node, config.clone(), ledger.clone()).boxed()).await;
+                exit = world
+                    .faults
+                    .run_process(
+                        node,
+                        world.clone().serve(node, config.clone(), ledger.clone()).boxed(),
+                    )
+                    .await;
                 world.note(node, &format!("exits: {exit}"));
                 // A real exit releases the lock. Here a task of the checker's session can outlive the process and keep the file open.
                 std::fs::remove_file(config.data_dir.join("LOCK")).ok();
@@ -108,10 +119,22 @@ impl World {
         });
     }
 
-    async fn serve(self: Arc<Self>, node: &'static str, config: Config, ledger: Arc<Mutex<Ledger>>) -> String {
-        let transport = RpcTransport::over(Arc::new(PipeNetwork { own: node.into(), listeners: self.listeners.clone() }));
-        let infrastructure =
-            Infrastructure { objects: self.objects.clone(), transport, garbage_interval: SECOND, reader_grace: Duration::ZERO };
+    async fn serve(
+        self: Arc<Self>,
+        node: &'static str,
+        config: Config,
+        ledger: Arc<Mutex<Ledger>>,
+    ) -> String {
+        let transport = RpcTransport::over(Arc::new(PipeNetwork {
+            own: node.into(),
+            listeners: self.listeners.clone(),
+        }));
+        let infrastructure = Infrastructure {
+            objects: self.objects.clone(),
+            transport,
+            garbage_interval: SECOND,
+            reader_grace: Duration::ZERO,
+        };
         let core = match Core::start(&config, infrastructure).await {
             Ok(core) => Arc::new(core),
             Err(error) => return format!("{error:#}"),
@@ -119,13 +142,24 @@ impl World {
         if !node.starts_with("worker") {
             ledger.lock().core = Arc::downgrade(&core);
             let core = core.clone();
-            spawn::task("client", async move { self.write(node, &core, &ledger, config.restore).await });
+            spawn::task(
+                "client",
+                async move { self.write(node, &core, &ledger, config.restore).await },
+            );
         }
         core.halted().await.to_string()
     }
 
-    async fn write(&self, node: &str, core: &Core, ledger: &Mutex<Ledger>, restored: Option<String>) {
-        let mut client = SimulatedClient::connect(node.into(), core.frontend(), &self.history).await.expect("a session");
+    async fn write(
+        &self,
+        node: &str,
+        core: &Core,
+        ledger: &Mutex<Ledger>,
+        restored: Option<String>,
+    ) {
+        let mut client = SimulatedClient::connect(node.into(), core.frontend(), &self.history)
+            .await
+            .expect("a session");
         if let Some(backup) = restored {
             // From now on only the takeover protects its files from the predecessor.
             let _ = client.query(&format!("ALTER SYSTEM DROP BACKUP '{backup}'")).await;
@@ -140,7 +174,9 @@ impl World {
             let padding = if n % 9 == 4 { "repeat('x', 300000)" } else { "NULL" };
             match client.query(&format!("INSERT INTO t VALUES ({n}, {padding})")).await {
                 Ok(_) => drop(ledger.lock().acknowledged.insert(n)),
-                Err(error) if error.sqlstate() == SqlState::SERIALIZATION_FAILURE => drop(ledger.lock().rolled_back.insert(n)),
+                Err(error) if error.sqlstate() == SqlState::SERIALIZATION_FAILURE => {
+                    drop(ledger.lock().rolled_back.insert(n))
+                }
                 Err(error) => self.note(node, &format!("row {n}: {error}")),
             }
             if n % 11 == 3 && client.query(&format!("ALTER SYSTEM BACKUP 'b{n}'")).await.is_ok() {
@@ -153,27 +189,47 @@ impl World {
     }
 
     async fn names(&self, folder: &str) -> BTreeSet<String> {
-        self.objects.list(folder).await.expect("a listing").into_iter().map(|object| object.name).collect()
+        self.objects
+            .list(folder)
+            .await
+            .expect("a listing")
+            .into_iter()
+            .map(|object| object.name)
+            .collect()
     }
 
     /// Lets time pass, and checks that the files of the committed version exist.
     async fn observe(&self, duration: Duration) {
         let end = clock::now() + duration;
-        let named =
-            || self.core().iter().flat_map(|core| core.version().levels.concat()).map(|f| f.object.clone()).collect::<BTreeSet<_>>();
+        let named = || {
+            self.core()
+                .iter()
+                .flat_map(|core| core.version().levels.concat())
+                .map(|f| f.object.clone())
+                .collect::<BTreeSet<_>>()
+        };
         while clock::now() < end {
             clock::sleep_until(end.min(clock::now() + SECOND)).await;
             let (before, stored, after) = (named(), self.names("sst/").await, named());
             let missing = &(&before & &after) - &stored;
             assert!(missing.is_empty(), "a committed version names missing files: {missing:?}");
             self.committed.lock().extend(after);
-            self.faults.count("seconds with unflushed rows", self.core().is_some_and(|core| !core.version().memtable.is_empty()).into());
+            self.faults.count(
+                "seconds with unflushed rows",
+                self.core().is_some_and(|core| !core.version().memtable.is_empty()).into(),
+            );
         }
     }
 
-    async fn inject(self: &Arc<Self>, random: &mut SmallRng, nodes: &mut Vec<&'static str>, longest: Duration) {
+    async fn inject(
+        self: &Arc<Self>,
+        random: &mut SmallRng,
+        nodes: &mut Vec<&'static str>,
+        longest: Duration,
+    ) {
         let node = nodes[random.random_range(0..nodes.len())];
-        let (process, duration) = (self.faults.process(node), longest / (1 << random.random_range(0..6)));
+        let (process, duration) =
+            (self.faults.process(node), longest / (1 << random.random_range(0..6)));
         let backup = self.ledger.lock().lock().backup.clone().filter(|_| nodes.len() == 1);
         let kinds = ["kill", "clock step", "store outage", "freeze", "takeover"];
         let kind = kinds[random.random_range(0..4 + usize::from(backup.is_some()))];
@@ -185,11 +241,15 @@ impl World {
             "store outage" => self.faults.store_outage(node, duration),
             _ => {
                 process.signal(ProcessStatus::Frozen);
-                spawn::task("resume", clock::sleep(duration).map(move |()| process.signal(ProcessStatus::Running)));
+                spawn::task(
+                    "resume",
+                    clock::sleep(duration).map(move |()| process.signal(ProcessStatus::Running)),
+                );
             }
         }
         if let Some((name, acknowledged)) = backup.filter(|_| kind == "takeover") {
-            *self.ledger.lock() = Arc::new(Mutex::new(Ledger { acknowledged, ..Ledger::default() }));
+            *self.ledger.lock() =
+                Arc::new(Mutex::new(Ledger { acknowledged, ..Ledger::default() }));
             self.supervise("successor", Some(name));
             nodes.push("successor");
         }
@@ -198,7 +258,10 @@ impl World {
 
     async fn query(&self, sql: &str) -> Result<Vec<Vec<String>>> {
         let core = self.core().ok_or_else(|| Error::unavailable("the server is not running"))?;
-        SimulatedClient::connect("checker".into(), core.frontend(), &self.history).await?.query(sql).await
+        SimulatedClient::connect("checker".into(), core.frontend(), &self.history)
+            .await?
+            .query(sql)
+            .await
     }
 
     /// Repeats a step until it succeeds; the delays that are left end in time.
@@ -214,9 +277,17 @@ impl World {
         self.query("INSERT INTO t VALUES (0)").await?;
         let acknowledged = self.ledger.lock().lock().acknowledged.clone();
         let rows = self.query("SELECT n, rows FROM t, v").await?;
-        let found: BTreeSet<u64> = rows.iter().map(|row| row[0].parse().expect("a number")).collect();
-        assert!(acknowledged.is_subset(&found), "acknowledged rows are lost: {:?}", &acknowledged - &found);
-        assert!(self.ledger.lock().lock().rolled_back.is_disjoint(&found), "a row that was rolled back exists");
+        let found: BTreeSet<u64> =
+            rows.iter().map(|row| row[0].parse().expect("a number")).collect();
+        assert!(
+            acknowledged.is_subset(&found),
+            "acknowledged rows are lost: {:?}",
+            &acknowledged - &found
+        );
+        assert!(
+            self.ledger.lock().lock().rolled_back.is_disjoint(&found),
+            "a row that was rolled back exists"
+        );
         assert_eq!(rows[0][1], rows.len().to_string(), "the view differs from its table");
         self.faults.count("rows acknowledged", acknowledged.len());
         Ok(())
@@ -224,9 +295,15 @@ impl World {
 
     /// The last automatic backup catches up with the files of the committed version.
     async fn check_automatic_backup(&self) -> Result<()> {
-        let newest = backup::list(&self.objects).await?.into_iter().rfind(|backup| backup.is_automatic);
-        let (saved, _) = backup::read(&self.objects, &newest.ok_or_else(|| Error::unavailable("no automatic backup"))?.name).await?;
-        let version = self.core().ok_or_else(|| Error::unavailable("the server is not running"))?.version();
+        let newest =
+            backup::list(&self.objects).await?.into_iter().rfind(|backup| backup.is_automatic);
+        let (saved, _) = backup::read(
+            &self.objects,
+            &newest.ok_or_else(|| Error::unavailable("no automatic backup"))?.name,
+        )
+        .await?;
+        let version =
+            self.core().ok_or_else(|| Error::unavailable("the server is not running"))?.version();
         let is_current = version.files().all(|file| saved.objects.contains(&file.object));
         is_current.then_some(()).ok_or_else(|| Error::unavailable("the automatic backup is behind"))
     }
@@ -235,13 +312,18 @@ impl World {
         for backup in self.names("backups/").await {
             self.objects.delete(&backup).await?;
         }
-        let version = self.core().ok_or_else(|| Error::unavailable("the server is not running"))?.version();
+        let version =
+            self.core().ok_or_else(|| Error::unavailable("the server is not running"))?.version();
         let stored = self.names("sst/").await;
         let garbage = &stored - &version.files().map(|f| f.object.clone()).collect();
         if !garbage.is_empty() {
-            return Err(Error::unavailable(format!("garbage is left: {garbage:?} with {:?}", version.fence)));
+            return Err(Error::unavailable(format!(
+                "garbage is left: {garbage:?} with {:?}",
+                version.fence
+            )));
         }
-        self.faults.count("committed files collected", self.committed.lock().difference(&stored).count());
+        self.faults
+            .count("committed files collected", self.committed.lock().difference(&stored).count());
         Ok(())
     }
 }
@@ -249,18 +331,36 @@ impl World {
 async fn play(seed: u64) -> FaultCounts {
     START.set(Some(clock::now()));
     let mut random = seeded(seed);
-    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
-    let url = if seed % 7 == 1 { dir.path().join("store").display().to_string() } else { "memory://bucket".into() };
+    let dir =
+        tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
+    let url = if seed % 7 == 1 {
+        dir.path().join("store").display().to_string()
+    } else {
+        "memory://bucket".into()
+    };
     // Longer than every timeout of a request; sometimes longer than every timeout.
     let longest = SECOND * if seed % 41 == 40 { 700 } else { 40 };
     let faults = IoFaults::new(seed, [5, 15, 40][random.random_range(0..3)], longest);
     let (listeners, ledger, is_writing, committed, history) = Default::default();
-    let (objects, is_cluster, next_row) = (ObjectStorage::open(&url).expect("a store"), seed.is_multiple_of(2), AtomicU64::new(1));
+    let (objects, is_cluster, next_row) =
+        (ObjectStorage::open(&url).expect("a store"), seed.is_multiple_of(2), AtomicU64::new(1));
     let objects = if seed % 7 > 3 { objects.as_if_remote() } else { objects };
     let flush_interval = SECOND * [0, 1, 1, 2, 5][random.random_range(0..5)];
-    let world =
-        Arc::new(World { dir, flush_interval, objects, faults, listeners, is_cluster, ledger, next_row, is_writing, committed, history });
-    let mut nodes = if is_cluster { vec!["main", "worker1", "worker2", "worker3"] } else { vec!["main"] };
+    let world = Arc::new(World {
+        dir,
+        flush_interval,
+        objects,
+        faults,
+        listeners,
+        is_cluster,
+        ledger,
+        next_row,
+        is_writing,
+        committed,
+        history,
+    });
+    let mut nodes =
+        if is_cluster { vec!["main", "worker1", "worker2", "worker3"] } else { vec!["main"] };
     nodes.iter().for_each(|node| world.supervise(node, None));
     world.eventually(async || world.query(SCHEMA).await.map(drop)).await;
 
@@ -280,7 +380,9 @@ async fn play(seed: u64) -> FaultCounts {
     world.eventually(async || world.check_rows().await).await;
     let backup = world.ledger.lock().lock().backup.clone();
     if let Some((name, _)) = backup {
-        backup::read(&world.objects, &name).await.expect("an acknowledged backup with all its files");
+        backup::read(&world.objects, &name)
+            .await
+            .expect("an acknowledged backup with all its files");
     }
     world.eventually(async || world.check_automatic_backup().await).await;
     // A predecessor goes on writing until it notices the takeover, with numbers that the fence reaches only later.
@@ -294,14 +396,22 @@ async fn play(seed: u64) -> FaultCounts {
 fn world(seed: u64) -> FaultCounts {
     super::entropy::seed(seed);
     eddyline_env::simulation::enter(elapsed);
-    tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime").block_on(play(seed))
+    tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("a runtime")
+        .block_on(play(seed))
 }
 
 #[test]
 fn no_committed_file_and_no_acknowledged_row_is_lost() {
-    let (seeds, mut all) = (super::seeds(crate::harness::sized(8, 100, 10_000)), FaultCounts::new());
+    let (seeds, mut all) =
+        (super::seeds(crate::harness::sized(8, 100, 10_000)), FaultCounts::new());
     for seed in seeds.clone() {
-        super::run(seed, world).into_iter().for_each(|(what, times)| *all.entry(what).or_default() += times);
+        super::run(seed, world)
+            .into_iter()
+            .for_each(|(what, times)| *all.entry(what).or_default() += times);
     }
     println!("seeds {seeds:?}: {all:#?}");
     for kind in [

@@ -20,15 +20,36 @@ pub fn tables() -> String {
         CREATE TABLE heap (a INT, b INT, c BIGINT, d INT);
         CREATE TABLE large (a INT, b INT, c INT, d INT PRIMARY KEY);"
         .to_owned();
-    let mut value = || if rng.random_bool(0.15) { "NULL".to_owned() } else { rng.random_range(0..5).to_string() };
+    let mut value = || {
+        if rng.random_bool(0.15) { "NULL".to_owned() } else { rng.random_range(0..5).to_string() }
+    };
     for row in 0..24 {
         if row < 12 {
-            sql += &format!("INSERT INTO keyed VALUES ({row}, {}, {}, {});", value(), row * 7 % 4, value());
+            sql += &format!(
+                "INSERT INTO keyed VALUES ({row}, {}, {}, {});",
+                value(),
+                row * 7 % 4,
+                value()
+            );
         }
-        sql += &format!("INSERT INTO pairs VALUES ({}, {}, {}, {});", row % 4, row / 4, value(), value());
-        sql += &format!("INSERT INTO heap VALUES ({}, {}, {}, {});", value(), value(), value(), value());
+        sql += &format!(
+            "INSERT INTO pairs VALUES ({}, {}, {}, {});",
+            row % 4,
+            row / 4,
+            value(),
+            value()
+        );
+        sql += &format!(
+            "INSERT INTO heap VALUES ({}, {}, {}, {});",
+            value(),
+            value(),
+            value(),
+            value()
+        );
     }
-    sql + &format!("INSERT INTO large SELECT g % 5, nullif(g % 7, 6), g * 31 % 1009, g FROM generate_series(1, {LARGE_ROWS}) g")
+    sql + &format!(
+        "INSERT INTO large SELECT g % 5, nullif(g % 7, 6), g * 31 % 1009, g FROM generate_series(1, {LARGE_ROWS}) g"
+    )
 }
 
 /// A subquery.
@@ -64,7 +85,9 @@ fn total(keys: &[Key]) -> Vec<Key> {
 
 /// A select list that has `expr` in place of one column.
 fn replacing(column: usize, expr: &str) -> String {
-    let item = |(at, name): (usize, &&str)| if at == column { format!("{expr} AS {name}") } else { (*name).to_owned() };
+    let item = |(at, name): (usize, &&str)| {
+        if at == column { format!("{expr} AS {name}") } else { (*name).to_owned() }
+    };
     COLUMNS.iter().enumerate().map(item).collect::<Vec<_>>().join(", ")
 }
 
@@ -77,7 +100,10 @@ pub fn query(seed: u64) -> String {
     match generator.parameters.filter(|values| !values.is_empty()) {
         Some(values) => {
             let types = vec!["int"; values.len()].join(", ");
-            format!("DEALLOCATE ALL; PREPARE report ({types}) AS {sql}; EXECUTE report ({})", values.join(", "))
+            format!(
+                "DEALLOCATE ALL; PREPARE report ({types}) AS {sql}; EXECUTE report ({})",
+                values.join(", ")
+            )
         }
         None => sql,
     }
@@ -110,7 +136,10 @@ impl Generator {
     }
 
     fn key(&mut self) -> Key {
-        Key { column: self.below(4), direction: self.pick(&["", "", "", " DESC", " NULLS FIRST", " DESC NULLS LAST"]) }
+        Key {
+            column: self.below(4),
+            direction: self.pick(&["", "", "", " DESC", " NULLS FIRST", " DESC NULLS LAST"]),
+        }
     }
 
     /// One to three keys of different columns.
@@ -149,14 +178,22 @@ impl Generator {
     }
 
     fn leaf(&mut self) -> Rows {
-        let table = |name: &str, count| Rows { sql: format!("SELECT a, b, c, d FROM {name}"), count, tempting: Vec::new() };
+        let table = |name: &str, count| Rows {
+            sql: format!("SELECT a, b, c, d FROM {name}"),
+            count,
+            tempting: Vec::new(),
+        };
         match self.below(40) {
             0 => table("large", LARGE_ROWS),
             1..=4 => {
                 let count = self.pick(&[9, 9, 9, 9, 9, 9, 9, LARGE_ROWS]);
-                let (bounds, direction) =
-                    self.pick(&[(format!("0::bigint, {count}"), ""), (format!("{count}::bigint, 0, -1"), " DESC NULLS LAST")]);
-                let sql = format!("SELECT g AS a, g % 3 AS b, nullif(g % 5, 1) AS c, g / 4 AS d FROM generate_series({bounds}) g");
+                let (bounds, direction) = self.pick(&[
+                    (format!("0::bigint, {count}"), ""),
+                    (format!("{count}::bigint, 0, -1"), " DESC NULLS LAST"),
+                ]);
+                let sql = format!(
+                    "SELECT g AS a, g % 3 AS b, nullif(g % 5, 1) AS c, g / 4 AS d FROM generate_series({bounds}) g"
+                );
                 Rows { sql, count, tempting: vec![Key { column: 0, direction }] }
             }
             5..=14 => table("keyed", 12),
@@ -206,8 +243,17 @@ impl Generator {
 
     fn first_rows(&mut self, input: Rows) -> Rows {
         let keys = total(&self.keys(&input));
-        let offset = if self.chance(25) { format!(" OFFSET {}", self.below(input.count / 2 + 1)) } else { String::new() };
-        let sql = format!("SELECT * FROM ({}) s ORDER BY {} LIMIT 3 + {}{offset}", input.sql, listed(&keys), self.number(20));
+        let offset = if self.chance(25) {
+            format!(" OFFSET {}", self.below(input.count / 2 + 1))
+        } else {
+            String::new()
+        };
+        let sql = format!(
+            "SELECT * FROM ({}) s ORDER BY {} LIMIT 3 + {}{offset}",
+            input.sql,
+            listed(&keys),
+            self.number(20)
+        );
         Rows { sql, count: 22, tempting: keys }
     }
 
@@ -231,15 +277,27 @@ impl Generator {
         let own = total(&self.keys(&left));
         let mut other = total(&self.keys(&right));
         let comparison = if kind != "FULL JOIN" && self.chance(15) { "<" } else { "=" };
-        let mut on = format!("l.{} {comparison} r.{}", self.pick(&own).name(), self.pick(&other).name());
+        let mut on =
+            format!("l.{} {comparison} r.{}", self.pick(&own).name(), self.pick(&other).name());
         if self.chance(40) {
             other.rotate_left(self.below(4));
             on += &format!(" AND {}", self.equality("r.", other[0]));
         }
         let shown = [("l", own[0]), ("l", own[1]), ("r", other[0]), ("r", other[1])];
-        let items: Vec<String> = shown.iter().zip(COLUMNS).map(|((side, key), name)| format!("{side}.{} AS {name}", key.name())).collect();
-        let tempting = self.pick(&[[2, 0, 1], [0, 2, 3], [2, 3, 0], [0, 1, 2]]).map(|column| Key { column, ..shown[column].1 });
-        let sql = format!("SELECT {} FROM ({}) l {kind} ({}) r ON {on}", items.join(", "), left.sql, right.sql);
+        let items: Vec<String> = shown
+            .iter()
+            .zip(COLUMNS)
+            .map(|((side, key), name)| format!("{side}.{} AS {name}", key.name()))
+            .collect();
+        let tempting = self
+            .pick(&[[2, 0, 1], [0, 2, 3], [2, 3, 0], [0, 1, 2]])
+            .map(|column| Key { column, ..shown[column].1 });
+        let sql = format!(
+            "SELECT {} FROM ({}) l {kind} ({}) r ON {on}",
+            items.join(", "),
+            left.sql,
+            right.sql
+        );
         Rows { sql, count: left.count * right.count.div_ceil(3), tempting: tempting.into() }
     }
 
@@ -260,8 +318,15 @@ impl Generator {
             format!("(array_agg({z} ORDER BY {x}, {y}, {z} DESC))[1]"),
             format!("(array_agg({z} ORDER BY {z}))[2]"),
         ]);
-        let sql = format!("SELECT {x} AS a, {y} AS b, count(*) AS c, {call} AS d FROM ({}) s GROUP BY {sets}", input.sql);
-        Rows { sql, count: 3 * input.count, tempting: [0, 1].map(|column| Key { column, ..keys[column] }).into() }
+        let sql = format!(
+            "SELECT {x} AS a, {y} AS b, count(*) AS c, {call} AS d FROM ({}) s GROUP BY {sets}",
+            input.sql
+        );
+        Rows {
+            sql,
+            count: 3 * input.count,
+            tempting: [0, 1].map(|column| Key { column, ..keys[column] }).into(),
+        }
     }
 
     fn set_operation(&mut self, left: Rows, depth: usize) -> Rows {
@@ -269,20 +334,36 @@ impl Generator {
         let key = self.keys(&left)[0];
         let right = match self.below(4) {
             0 => other.sql,
-            1 => format!("SELECT {} FROM ({}) s", replacing(key.column, &self.number(5)), other.sql),
-            2 => format!("SELECT * FROM ({}) s ORDER BY {} LIMIT 9", other.sql, listed(&total(&left.tempting))),
+            1 => {
+                format!("SELECT {} FROM ({}) s", replacing(key.column, &self.number(5)), other.sql)
+            }
+            2 => format!(
+                "SELECT * FROM ({}) s ORDER BY {} LIMIT 9",
+                other.sql,
+                listed(&total(&left.tempting))
+            ),
             _ => format!("SELECT * FROM ({}) s WHERE {}", other.sql, self.equality("", key)),
         };
-        let operation = self.pick(&["UNION ALL", "UNION ALL", "UNION ALL", "UNION", "EXCEPT", "EXCEPT ALL"]);
-        Rows { sql: format!("({}) {operation} ({right})", left.sql), count: left.count + other.count, tempting: left.tempting }
+        let operation =
+            self.pick(&["UNION ALL", "UNION ALL", "UNION ALL", "UNION", "EXCEPT", "EXCEPT ALL"]);
+        Rows {
+            sql: format!("({}) {operation} ({right})", left.sql),
+            count: left.count + other.count,
+            tempting: left.tempting,
+        }
     }
 
     fn window(&mut self, input: Rows) -> Rows {
         let keys = self.keys(&input);
         let (partition, order) = keys.split_at(self.below(keys.len() + 1).min(2));
         let names: Vec<&str> = partition.iter().map(|key| key.name()).collect();
-        let partition = if names.is_empty() { String::new() } else { format!("PARTITION BY {} ", names.join(", ")) };
-        let peers = if order.is_empty() { String::new() } else { format!("ORDER BY {}", listed(order)) };
+        let partition = if names.is_empty() {
+            String::new()
+        } else {
+            format!("PARTITION BY {} ", names.join(", "))
+        };
+        let peers =
+            if order.is_empty() { String::new() } else { format!("ORDER BY {}", listed(order)) };
         let rows = format!("ORDER BY {}", listed(&total(order)));
         let value = self.pick(&COLUMNS);
         let call = self.pick(&[
@@ -294,24 +375,39 @@ impl Generator {
             format!("row_number() OVER ({partition}{rows})"),
             format!("lag({value}) OVER ({partition}{rows})"),
             format!("sum({value} % 7 - 2) OVER ({partition}{rows} ROWS 2 PRECEDING)::bigint"),
-            format!("count(*) OVER ({partition}{rows} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING)"),
+            format!(
+                "count(*) OVER ({partition}{rows} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING)"
+            ),
         ]);
         let result = Key { column: total(&keys)[3].column, ..self.key() };
         let tempting = self.pick(&[keys.clone(), vec![result], [&keys[..1], &[result]].concat()]);
-        Rows { sql: format!("SELECT {} FROM ({}) s", replacing(result.column, &call), input.sql), count: input.count, tempting }
+        Rows {
+            sql: format!("SELECT {} FROM ({}) s", replacing(result.column, &call), input.sql),
+            count: input.count,
+            tempting,
+        }
     }
 
     fn distinct_on(&mut self, input: Rows) -> Rows {
         let keys = total(&self.keys(&input));
         let on: Vec<&str> = keys[..1 + self.below(2)].iter().map(|key| key.name()).collect();
-        let sql = format!("SELECT DISTINCT ON ({}) * FROM ({}) s ORDER BY {}", on.join(", "), input.sql, listed(&keys));
+        let sql = format!(
+            "SELECT DISTINCT ON ({}) * FROM ({}) s ORDER BY {}",
+            on.join(", "),
+            input.sql,
+            listed(&keys)
+        );
         Rows { sql, count: input.count, tempting: keys }
     }
 
     fn elements(&mut self, input: Rows) -> Rows {
         let column = self.below(4);
         let call = self.pick(&["unnest(ARRAY[b, a])", "generate_series(2, c % 3, -1)"]);
-        Rows { sql: format!("SELECT {} FROM ({}) s", replacing(column, call), input.sql), count: 3 * input.count, tempting: input.tempting }
+        Rows {
+            sql: format!("SELECT {} FROM ({}) s", replacing(column, call), input.sql),
+            count: 3 * input.count,
+            tempting: input.tempting,
+        }
     }
 
     /// Rows that are tied look alike: either the keys have every column, or only the keys are shown.
@@ -333,15 +429,23 @@ impl Generator {
             order.push((expr, key.direction));
         }
         let shown = if self.chance(50) {
-            order.iter().enumerate().map(|(at, (expr, _))| format!("{expr} AS k{at}")).collect::<Vec<_>>().join(", ")
+            order
+                .iter()
+                .enumerate()
+                .map(|(at, (expr, _))| format!("{expr} AS k{at}"))
+                .collect::<Vec<_>>()
+                .join(", ")
         } else {
             order.extend(COLUMNS.map(|name| (name.to_owned(), "")));
             self.pick(&["*", "d, b", "a + c, b"]).to_owned()
         };
-        let order: Vec<String> = order.iter().map(|(expr, direction)| format!("{expr}{direction}")).collect();
+        let order: Vec<String> =
+            order.iter().map(|(expr, direction)| format!("{expr}{direction}")).collect();
         let limit = match self.below(if input.count > MAX_JOINED_ROWS { 2 } else { 4 }) {
             0 => format!(" LIMIT 1 + {}", self.number(12)),
-            1 => format!(" LIMIT {} OFFSET {}", 1 + self.below(30), self.below(input.count / 3 + 1)),
+            1 => {
+                format!(" LIMIT {} OFFSET {}", 1 + self.below(30), self.below(input.count / 3 + 1))
+            }
             _ => String::new(),
         };
         format!("SELECT {shown} FROM ({}) s ORDER BY {}{limit}", input.sql, order.join(", "))

@@ -16,7 +16,8 @@ const PARTS_FILE: &str = "tests/nightly.toml";
 const GOAL_MINUTES: u64 = 30;
 
 fn open() -> Result<(Vec<NightlyPart>, NightlyRecord)> {
-    let parts = parts::parse(&std::fs::read_to_string(root().join(PARTS_FILE))?).context(PARTS_FILE)?;
+    let parts =
+        parts::parse(&std::fs::read_to_string(root().join(PARTS_FILE))?).context(PARTS_FILE)?;
     Ok((parts, NightlyRecord::open(target_directory()?.join("nightly.jsonl"))?))
 }
 
@@ -25,10 +26,13 @@ pub(crate) fn list() -> Result<()> {
     let (parts, record) = open()?;
     let commit = clean_commit(&root());
     for part in &parts {
-        let status = record.last(&part.name, commit.as_deref()).map_or_else(|| "not run".to_owned(), describe);
+        let status = record
+            .last(&part.name, commit.as_deref())
+            .map_or_else(|| "not run".to_owned(), describe);
         println!("{:<36}{status}", part.name);
     }
-    let passed = parts.iter().filter(|part| record.has_passed(&part.name, commit.as_deref())).count();
+    let passed =
+        parts.iter().filter(|part| record.has_passed(&part.name, commit.as_deref())).count();
     match commit {
         Some(commit) => println!("{passed} of {} parts have passed on {commit:.7}", parts.len()),
         None => println!("The files differ from every commit, so no outcome counts for them"),
@@ -39,13 +43,20 @@ pub(crate) fn list() -> Result<()> {
 fn describe(outcome: &PartOutcome) -> String {
     let minutes = outcome.seconds.div_ceil(60);
     let advice = if minutes > GOAL_MINUTES { "; split it" } else { "" };
-    format!("{} on {:.7} in {minutes} min{advice}", if outcome.passed { "passed" } else { "FAILED" }, outcome.commit)
+    format!(
+        "{} on {:.7} in {minutes} min{advice}",
+        if outcome.passed { "passed" } else { "FAILED" },
+        outcome.commit
+    )
 }
 
 pub(crate) fn run(report: &mut RunReport, names: &[&str]) -> Result<()> {
     let (mut parts, mut record) = open()?;
     for name in names {
-        ensure!(parts.iter().any(|part| part.is_named(name)), "no part is named {name}; `cargo xtask test --nightly --list` shows them");
+        ensure!(
+            parts.iter().any(|part| part.is_named(name)),
+            "no part is named {name}; `cargo xtask test --nightly --list` shows them"
+        );
     }
     let commit = clean_commit(&root());
     if commit.is_none() {
@@ -59,16 +70,30 @@ pub(crate) fn run(report: &mut RunReport, names: &[&str]) -> Result<()> {
     let server = report.phase("build and Rust lints", |_| test_build::run(Tier::Nightly))?;
     let mut failed = Vec::new();
     for part in &parts {
-        let inputs = part.needs.iter().map(|input| prepare(report, *input, &server.binary)).collect::<Result<Vec<_>>>()?;
-        let result = report.phase(&part.name, |report| run_part(report, part, &server.binary, &inputs));
+        let inputs = part
+            .needs
+            .iter()
+            .map(|input| prepare(report, *input, &server.binary))
+            .collect::<Result<Vec<_>>>()?;
+        let result =
+            report.phase(&part.name, |report| run_part(report, part, &server.binary, &inputs));
         if let Err(error) = &result {
             eprintln!("xtask: {}: {error:#}", part.name);
             failed.push(part.name.as_str());
         }
         if let Some(commit) = &commit {
-            ensure!(clean_commit(&root()).as_ref() == Some(commit), "files changed during {}, so it is not recorded", part.name);
+            ensure!(
+                clean_commit(&root()).as_ref() == Some(commit),
+                "files changed during {}, so it is not recorded",
+                part.name
+            );
             let seconds = report.last_duration.as_secs();
-            record.add(PartOutcome { commit: commit.clone(), part: part.name.clone(), passed: result.is_ok(), seconds })?;
+            record.add(PartOutcome {
+                commit: commit.clone(),
+                part: part.name.clone(),
+                passed: result.is_ok(),
+                seconds,
+            })?;
         }
     }
     list()?;
@@ -77,7 +102,11 @@ pub(crate) fn run(report: &mut RunReport, names: &[&str]) -> Result<()> {
 }
 
 /// Builds an input, and returns the variable that names it to the tests.
-fn prepare(report: &mut RunReport, input: PartInput, binary: &Path) -> Result<(&'static str, String)> {
+fn prepare(
+    report: &mut RunReport,
+    input: PartInput,
+    binary: &Path,
+) -> Result<(&'static str, String)> {
     let target = target_directory()?;
     let (variable, path) = match input {
         // They hold the tested binary, which saves a `dist` build.
@@ -86,23 +115,38 @@ fn prepare(report: &mut RunReport, input: PartInput, binary: &Path) -> Result<(&
             report.phase("packages", |_| dist::run(&root(), binary, &packages))?;
             ("TESTED_PACKAGES", packages)
         }
-        PartInput::LastRelease => ("TESTED_PREVIOUS_PROGRAM", report.phase("last release", |_| previous::server(&target))?),
+        PartInput::LastRelease => (
+            "TESTED_PREVIOUS_PROGRAM",
+            report.phase("last release", |_| previous::server(&target))?,
+        ),
     };
     Ok((variable, path.display().to_string()))
 }
 
-fn run_part(report: &mut RunReport, part: &NightlyPart, binary: &Path, inputs: &[(&str, String)]) -> Result<()> {
+fn run_part(
+    report: &mut RunReport,
+    part: &NightlyPart,
+    binary: &Path,
+    inputs: &[(&str, String)],
+) -> Result<()> {
     // With `CI`, a missing server fails its test. A skipped one would be recorded as a pass.
     let mut variables = vec![("EDDYLINE_NIGHTLY", "1"), ("CI", "true")];
     variables.extend(inputs.iter().map(|(name, value)| (*name, value.as_str())));
     variables.extend(part.variables.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     match &part.tests {
-        PartTests::Rust(selection) => suite::rust_tests(report, Tier::Nightly, selection, &variables),
+        PartTests::Rust(selection) => {
+            suite::rust_tests(report, Tier::Nightly, selection, &variables)
+        }
         PartTests::Python { phase, only, except } => {
             let mut arguments = vec![format!("--phase={phase}")];
             arguments.extend(only.iter().map(|name| format!("tests/{name}")));
             arguments.extend(except.iter().map(|name| format!("--except={name}")));
-            suite::pytest(Tier::Nightly, binary, &arguments.iter().map(String::as_str).collect::<Vec<_>>(), &variables)
+            suite::pytest(
+                Tier::Nightly,
+                binary,
+                &arguments.iter().map(String::as_str).collect::<Vec<_>>(),
+                &variables,
+            )
         }
     }
 }

@@ -62,13 +62,28 @@ impl NightlyPart {
 pub(super) fn parse(text: &str) -> Result<Vec<NightlyPart>> {
     let mut tables: BTreeMap<String, PartTable> = toml::from_str(text)?;
     for (name, table) in &tables {
-        ensure!(table.rust.is_empty() != table.python.is_empty(), "{name} must have either `rust` or `python`");
-        ensure!(table.phases.is_empty() == table.python.is_empty(), "{name} must have `phases` with `python`, and only then");
-        ensure!(table.phases.iter().all(|phase| PHASES.contains(&phase.as_str())), "{name} has an unknown phase");
+        ensure!(
+            table.rust.is_empty() != table.python.is_empty(),
+            "{name} must have either `rust` or `python`"
+        );
+        ensure!(
+            table.phases.is_empty() == table.python.is_empty(),
+            "{name} must have `phases` with `python`, and only then"
+        );
+        ensure!(
+            table.phases.iter().all(|phase| PHASES.contains(&phase.as_str())),
+            "{name} has an unknown phase"
+        );
     }
     let everything = vec![String::new()];
     let phases = PHASES.map(String::from).to_vec();
-    let rest = PartTable { rust: everything.clone(), python: everything, phases, needs: Vec::new(), splits: Vec::new() };
+    let rest = PartTable {
+        rust: everything.clone(),
+        python: everything,
+        phases,
+        needs: Vec::new(),
+        splits: Vec::new(),
+    };
     ensure!(tables.insert("rest".into(), rest).is_none(), "the name `rest` is reserved");
 
     let mut parts = Vec::new();
@@ -76,7 +91,12 @@ pub(super) fn parse(text: &str) -> Result<Vec<NightlyPart>> {
         let selections = selections(table, &tables);
         for (label, tests) in &selections {
             let name = if selections.len() > 1 { format!("{name}.{label}") } else { name.clone() };
-            let part = NightlyPart { name, tests: tests.clone(), needs: table.needs.clone(), variables: BTreeMap::new() };
+            let part = NightlyPart {
+                name,
+                tests: tests.clone(),
+                needs: table.needs.clone(),
+                variables: BTreeMap::new(),
+            };
             parts.extend(split(part, &table.splits));
         }
     }
@@ -85,23 +105,33 @@ pub(super) fn parse(text: &str) -> Result<Vec<NightlyPart>> {
     Ok(parts)
 }
 
-fn selections<'a>(table: &'a PartTable, all: &BTreeMap<String, PartTable>) -> Vec<(&'a str, PartTests)> {
+fn selections<'a>(
+    table: &'a PartTable,
+    all: &BTreeMap<String, PartTable>,
+) -> Vec<(&'a str, PartTests)> {
     let mut selections = Vec::new();
     if !table.rust.is_empty() {
         let except = narrower(&table.rust, all.values().flat_map(|other| &other.rust));
-        selections.push(("rust", PartTests::Rust(RustSelection { only: table.rust.clone(), except })));
+        selections
+            .push(("rust", PartTests::Rust(RustSelection { only: table.rust.clone(), except })));
     }
     for phase in &table.phases {
         let in_phase = all.values().filter(|other| other.phases.contains(phase));
         let except = narrower(&table.python, in_phase.flat_map(|other| &other.python));
-        selections.push((phase, PartTests::Python { phase: phase.clone(), only: table.python.clone(), except }));
+        selections.push((
+            phase,
+            PartTests::Python { phase: phase.clone(), only: table.python.clone(), except },
+        ));
     }
     selections
 }
 
 /// The names that lie inside one of `own`.
 fn narrower<'a>(own: &[String], names: impl Iterator<Item = &'a String>) -> Vec<String> {
-    names.filter(|name| !own.contains(name) && own.iter().any(|prefix| name.starts_with(prefix))).cloned().collect()
+    names
+        .filter(|name| !own.contains(name) && own.iter().any(|prefix| name.starts_with(prefix)))
+        .cloned()
+        .collect()
 }
 
 fn split(part: NightlyPart, splits: &[BTreeMap<String, String>]) -> Vec<NightlyPart> {
@@ -110,7 +140,11 @@ fn split(part: NightlyPart, splits: &[BTreeMap<String, String>]) -> Vec<NightlyP
     }
     let numbered = splits.iter().zip(1..);
     numbered
-        .map(|(variables, n)| NightlyPart { name: format!("{}.{n}", part.name), variables: variables.clone(), ..part.clone() })
+        .map(|(variables, n)| NightlyPart {
+            name: format!("{}.{n}", part.name),
+            variables: variables.clone(),
+            ..part.clone()
+        })
         .collect()
 }
 
@@ -127,14 +161,22 @@ mod tests {
 
     fn exceptions(name: &str) -> Vec<String> {
         match parse(PARTS).unwrap().into_iter().find(|part| part.name == name).unwrap().tests {
-            PartTests::Rust(RustSelection { except, .. }) | PartTests::Python { except, .. } => except,
+            PartTests::Rust(RustSelection { except, .. }) | PartTests::Python { except, .. } => {
+                except
+            }
         }
     }
 
     #[test]
     fn phases_and_splits_are_parts_of_one_group() {
         let parts = parse(PARTS).unwrap();
-        let named = |name| parts.iter().filter(|part| part.is_named(name)).map(|part| part.name.as_str()).collect::<Vec<_>>();
+        let named = |name| {
+            parts
+                .iter()
+                .filter(|part| part.is_named(name))
+                .map(|part| part.name.as_str())
+                .collect::<Vec<_>>()
+        };
         assert_eq!(named("db"), ["db.standalone", "db.cluster"]);
         assert_eq!(named("sim"), ["sim.1", "sim.2"]);
         assert_eq!(named("rest"), ["rest.rust", "rest.standalone", "rest.cluster", "rest.models"]);
@@ -159,7 +201,11 @@ mod tests {
         let tests = crate::root().join("tests");
         for part in parse(&std::fs::read_to_string(tests.join("nightly.toml")).unwrap()).unwrap() {
             if let PartTests::Python { only, .. } = part.tests {
-                assert!(only.iter().all(|name| tests.join(name.split("::").next().unwrap()).exists()), "{}", part.name);
+                assert!(
+                    only.iter().all(|name| tests.join(name.split("::").next().unwrap()).exists()),
+                    "{}",
+                    part.name
+                );
             }
         }
     }

@@ -28,7 +28,10 @@ impl NightlyRecord {
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
             text => text.with_context(|| format!("cannot read {}", file.display()))?,
         };
-        Ok(NightlyRecord { file, outcomes: text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect() })
+        Ok(NightlyRecord {
+            file,
+            outcomes: text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect(),
+        })
     }
 
     pub fn add(&mut self, outcome: PartOutcome) -> Result<()> {
@@ -42,18 +45,24 @@ impl NightlyRecord {
     /// The last outcome of a part on this commit, or else on any other.
     pub fn last(&self, part: &str, commit: Option<&str>) -> Option<&PartOutcome> {
         let mut outcomes = self.outcomes.iter().rev().filter(|outcome| outcome.part == part);
-        outcomes.clone().find(|outcome| Some(outcome.commit.as_str()) == commit).or_else(|| outcomes.next())
+        outcomes
+            .clone()
+            .find(|outcome| Some(outcome.commit.as_str()) == commit)
+            .or_else(|| outcomes.next())
     }
 
     pub fn has_passed(&self, part: &str, commit: Option<&str>) -> bool {
-        self.last(part, commit).is_some_and(|outcome| outcome.passed && Some(outcome.commit.as_str()) == commit)
+        self.last(part, commit)
+            .is_some_and(|outcome| outcome.passed && Some(outcome.commit.as_str()) == commit)
     }
 }
 
 /// The commit that the files are, or `None` if they differ from it or there is no repository.
 pub(super) fn clean_commit(root: &Path) -> Option<String> {
-    let git = |arguments: &[&str]| output(Command::new("git").args(arguments).current_dir(root)).ok();
-    let is_clean = root.join(".git").exists() && git(&["status", "--porcelain", "--untracked-files=normal"])?.is_empty();
+    let git =
+        |arguments: &[&str]| output(Command::new("git").args(arguments).current_dir(root)).ok();
+    let is_clean = root.join(".git").exists()
+        && git(&["status", "--porcelain", "--untracked-files=normal"])?.is_empty();
     is_clean.then(|| Some(git(&["rev-parse", "HEAD"])?.trim().to_owned()))?
 }
 
@@ -71,8 +80,18 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let open = || NightlyRecord::open(folder.path().join("record")).unwrap();
         open().add(outcome("1", "a", true)).unwrap();
-        fs::File::options().append(true).open(folder.path().join("record")).unwrap().write_all(b"\n{\"commit\":\"1\",\"pa").unwrap();
-        for added in [outcome("1", "b", true), outcome("2", "a", false), outcome("1", "c", true), outcome("1", "c", false)] {
+        fs::File::options()
+            .append(true)
+            .open(folder.path().join("record"))
+            .unwrap()
+            .write_all(b"\n{\"commit\":\"1\",\"pa")
+            .unwrap();
+        for added in [
+            outcome("1", "b", true),
+            outcome("2", "a", false),
+            outcome("1", "c", true),
+            outcome("1", "c", false),
+        ] {
             open().add(added).unwrap();
         }
         let record = open();

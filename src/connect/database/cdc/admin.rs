@@ -42,7 +42,11 @@ pub fn with_generated_names(spec: &ConnectorSpec, source: &str) -> ConnectorSpec
     let (mut spec, random) = (spec.clone(), eddyline_env::random::next_u64() as u32);
     if spec.connector == POSTGRES_CDC {
         let plain: String = source.chars().filter(char::is_ascii_alphanumeric).take(40).collect();
-        let slot = spec.options.entry(SLOT.to_owned()).or_insert_with(|| format!("eddyline_{}_{random:08x}", plain.to_lowercase())).clone();
+        let slot = spec
+            .options
+            .entry(SLOT.to_owned())
+            .or_insert_with(|| format!("eddyline_{}_{random:08x}", plain.to_lowercase()))
+            .clone();
         spec.options.entry(PUBLICATION.to_owned()).or_insert(slot);
     } else if spec.connector == MYSQL_CDC {
         spec.options.entry(SERVER_ID.to_owned()).or_insert_with(|| (random | 1 << 30).to_string());
@@ -54,7 +58,9 @@ pub fn with_generated_names(spec: &ConnectorSpec, source: &str) -> ConnectorSpec
 pub fn share_replication_identity(one: &ConnectorSpec, other: &ConnectorSpec) -> bool {
     one.connector == other.connector
         && one.connector != MONGODB_CDC
-        && ["hostname", "port", SLOT, SERVER_ID].iter().all(|name| one.options.get(*name) == other.options.get(*name))
+        && ["hostname", "port", SLOT, SERVER_ID]
+            .iter()
+            .all(|name| one.options.get(*name) == other.options.get(*name))
 }
 
 pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
@@ -63,10 +69,21 @@ pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
 
 pub(crate) fn validate_table(spec: &ConnectorSpec) -> Result<()> {
     let options = CdcTableOptions::parse(spec)?;
-    let declared = spec.columns.iter().map(|column| (column.name.clone(), sql_types::short_name(&column.data_type)));
-    if options.has_events && (!declared.eq(event_columns()) || spec.key != [0] || options.snapshot || options.changes_schema.is_some()) {
-        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "a table of change events has fixed columns, and no snapshot")
-            .with_hint("Write CREATE TABLE name (*) WITH (events = 'true') FROM ..."));
+    let declared = spec
+        .columns
+        .iter()
+        .map(|column| (column.name.clone(), sql_types::short_name(&column.data_type)));
+    if options.has_events
+        && (!declared.eq(event_columns())
+            || spec.key != [0]
+            || options.snapshot
+            || options.changes_schema.is_some())
+    {
+        return Err(Error::user(
+            SqlState::INVALID_TABLE_DEFINITION,
+            "a table of change events has fixed columns, and no snapshot",
+        )
+        .with_hint("Write CREATE TABLE name (*) WITH (events = 'true') FROM ..."));
     }
     if options.timestamp.is_some() && spec.key.is_empty() {
         return Err(Error::unsupported("INCLUDE TIMESTAMP needs a table with a key"));
@@ -104,20 +121,35 @@ fn event_columns() -> [(String, String); 6] {
 /// The statement that captures an upstream table under its own name.
 pub fn import_statement(source: &Relation, schema: &str, table: &str, into: &str) -> String {
     let upstream = format!("{}.{}", quoted(schema), quoted(table)).replace('\'', "''");
-    format!("CREATE TABLE {}.{} (*) FROM {} TABLE '{upstream}'", quoted(into), quoted(table), sql_name(source))
+    format!(
+        "CREATE TABLE {}.{} (*) FROM {} TABLE '{upstream}'",
+        quoted(into),
+        quoted(table),
+        sql_name(source)
+    )
 }
 
 /// Checks that the table's key matches the upstream replica identity.
 fn check_key(spec: &ConnectorSpec, definition: &UpstreamTable) -> Result<()> {
-    let ours = spec.key.iter().map(|at| definition.named(&spec.columns[*at].name).map(|column| &column.name));
+    let ours = spec
+        .key
+        .iter()
+        .map(|at| definition.named(&spec.columns[*at].name).map(|column| &column.name));
     if ours.collect::<BTreeSet<_>>() == definition.key.iter().map(Some).collect() {
         return Ok(());
     }
     let (message, remedy) = match definition.key.join(", ") {
-        key if key.is_empty() => (format!("table {} has no key at the source", definition.name), "without a PRIMARY KEY".to_owned()),
-        key => (format!("the key of table {} at the source is ({key})", definition.name), format!("with PRIMARY KEY ({key})")),
+        key if key.is_empty() => (
+            format!("table {} has no key at the source", definition.name),
+            "without a PRIMARY KEY".to_owned(),
+        ),
+        key => (
+            format!("the key of table {} at the source is ({key})", definition.name),
+            format!("with PRIMARY KEY ({key})"),
+        ),
     };
-    Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message).with_hint(format!("Create the table {remedy}, or with (*).")))
+    Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message)
+        .with_hint(format!("Create the table {remedy}, or with (*).")))
 }
 
 /// A connection for the statements on a source's tables.
@@ -143,19 +175,26 @@ impl UpstreamAdmin {
 
     /// Whether one of our tables is a copy of an upstream table.
     pub fn copies(&self, table: &ConnectorSpec, schema: &str, name: &str) -> bool {
-        let upstream = CdcTableOptions::parse(table).and_then(|options| options.table(&self.options));
-        !table.has_cdc_events() && upstream.is_ok_and(|upstream| upstream.schema == schema && upstream.name == name)
+        let upstream =
+            CdcTableOptions::parse(table).and_then(|options| options.table(&self.options));
+        !table.has_cdc_events()
+            && upstream.is_ok_and(|upstream| upstream.schema == schema && upstream.name == name)
     }
 
     /// The columns that are published and readable.
     pub async fn columns(&mut self, table: &ConnectorSpec) -> Result<TableColumns> {
         if table.has_cdc_events() {
-            return Ok(TableColumns { columns: event_columns().into(), shown_types: Vec::new(), key: vec![EVENT_COLUMNS[0].0.to_owned()] });
+            return Ok(TableColumns {
+                columns: event_columns().into(),
+                shown_types: Vec::new(),
+                key: vec![EVENT_COLUMNS[0].0.to_owned()],
+            });
         }
         let found = self.describe(&CdcTableOptions::parse(table)?).await?;
         // Without any privilege, the first read gives the server's error.
-        let UpstreamTable { columns, key, .. } =
-            found.project(|column| !column.is_private || found.columns.iter().all(|other| other.is_private));
+        let UpstreamTable { columns, key, .. } = found.project(|column| {
+            !column.is_private || found.columns.iter().all(|other| other.is_private)
+        });
         Ok(TableColumns {
             shown_types: columns.iter().map(|column| column.shown_type()).collect(),
             columns: columns.into_iter().map(|column| (column.name, column.sql_type)).collect(),
@@ -176,30 +215,56 @@ impl UpstreamAdmin {
         let mut numbers = Vec::new();
         let mut warnings = Vec::new();
         for ours in table.columns.iter().filter(|_| is_new || options.rewrite_of.is_some()) {
-            let rounded = definition.named(&ours.name).filter(|theirs| rounds(ours, &theirs.sql_type));
-            warnings.extend(
-                rounded.map(|theirs| format!("column \"{}\" rounds the source's values of type {}", ours.name, theirs.source_type)),
-            );
+            let rounded =
+                definition.named(&ours.name).filter(|theirs| rounds(ours, &theirs.sql_type));
+            warnings.extend(rounded.map(|theirs| {
+                format!(
+                    "column \"{}\" rounds the source's values of type {}",
+                    ours.name, theirs.source_type
+                )
+            }));
         }
         if is_new && !options.has_events {
-            for ours in table.columns.iter().filter(|column| options.timestamp.as_ref() != Some(&column.name)) {
+            for ours in table
+                .columns
+                .iter()
+                .filter(|column| options.timestamp.as_ref() != Some(&column.name))
+            {
                 let Some(theirs) = definition.named(&ours.name) else {
-                    let known: Vec<&str> =
-                        definition.columns.iter().filter(|column| !column.is_private).map(|column| column.name.as_str()).collect();
-                    let message = format!("the log of table {} has no column \"{}\"", definition.name, ours.name);
-                    return Err(Error::user(SqlState::UNDEFINED_COLUMN, message).with_hint(format!("It has: {}.", known.join(", "))));
+                    let known: Vec<&str> = definition
+                        .columns
+                        .iter()
+                        .filter(|column| !column.is_private)
+                        .map(|column| column.name.as_str())
+                        .collect();
+                    let message = format!(
+                        "the log of table {} has no column \"{}\"",
+                        definition.name, ours.name
+                    );
+                    return Err(Error::user(SqlState::UNDEFINED_COLUMN, message)
+                        .with_hint(format!("It has: {}.", known.join(", "))));
                 };
                 numbers.push(theirs.number);
             }
             check_key(table, &definition)?;
         }
-        warnings
-            .extend(self.connection.attach(&definition.project(|column| !column.is_private || numbers.contains(&column.number))).await?);
+        warnings.extend(
+            self.connection
+                .attach(
+                    &definition
+                        .project(|column| !column.is_private || numbers.contains(&column.number)),
+                )
+                .await?,
+        );
         Ok(warnings)
     }
 
     /// The statement that a stale table needs before it can be copied again, given its source's offsets.
-    pub async fn required_migration(&mut self, table: &Relation, offsets: &Offsets) -> Result<Option<TableMigration>> {
+    pub async fn required_migration(
+        &mut self,
+        table: &Relation,
+        offsets: &Offsets,
+    ) -> Result<Option<TableMigration>> {
         let options = CdcTableOptions::parse(&table.spec.clone().unwrap_or_default())?;
         let mut schema = CdcTableState::load(offsets, table)?.unwrap_or_default().schema;
         schema.observe(self.describe(&options).await?);
@@ -210,11 +275,17 @@ impl UpstreamAdmin {
 }
 
 /// Stops replicating a dropped table, unless one of the `others` reads the same upstream table.
-pub async fn detach(source: &ConnectorSpec, table: &ConnectorSpec, others: &[&ConnectorSpec]) -> Result<()> {
+pub async fn detach(
+    source: &ConnectorSpec,
+    table: &ConnectorSpec,
+    others: &[&ConnectorSpec],
+) -> Result<()> {
     let options = source_options(source)?;
     let name_of = |spec: &ConnectorSpec| CdcTableOptions::parse(spec)?.table(&options);
     let name = name_of(table)?;
-    if !matches!(options.product, CdcProduct::Postgres) || others.iter().any(|other| name_of(other).is_ok_and(|other| other == name)) {
+    if !matches!(options.product, CdcProduct::Postgres)
+        || others.iter().any(|other| name_of(other).is_ok_and(|other| other == name))
+    {
         return Ok(());
     }
     postgres::PostgresSource::connect(&options).await?.detach(&name).await

@@ -47,9 +47,13 @@ fn number(text: &str, is_real: bool) -> String {
 fn json(value: &Value) -> String {
     match value {
         Value::Number(digits) => number(&digits.to_string(), false),
-        Value::Array(items) => format!("[{}]", items.iter().map(json).collect::<Vec<_>>().join(",")),
+        Value::Array(items) => {
+            format!("[{}]", items.iter().map(json).collect::<Vec<_>>().join(","))
+        }
         Value::Object(members) => {
-            let mut members = Vec::from_iter(members.iter().map(|(name, value)| format!("{name:?}:{}", json(value))));
+            let mut members = Vec::from_iter(
+                members.iter().map(|(name, value)| format!("{name:?}:{}", json(value))),
+            );
             members.sort();
             format!("{{{}}}", members.join(","))
         }
@@ -65,17 +69,30 @@ fn parsed(text: &str, data_type: &DataType) -> Option<String> {
 
 impl Notation {
     pub fn of(ours: &ColumnDef, theirs: &SourceColumn) -> Self {
-        let element = |of: &DataType| if let DataType::List(item) = of { item.data_type().clone() } else { of.clone() };
-        let upstream = sql_types::parse_name(&theirs.sql_type).map_or(DataType::Utf8, |of| sql_types::legacy_storage(&of));
+        let element = |of: &DataType| {
+            if let DataType::List(item) = of { item.data_type().clone() } else { of.clone() }
+        };
+        let upstream = sql_types::parse_name(&theirs.sql_type)
+            .map_or(DataType::Utf8, |of| sql_types::legacy_storage(&of));
         let is_mixed = upstream != ours.data_type;
         match (&ours.data_type, element(&upstream)) {
             _ if theirs.sql_type.starts_with("vector") => Notation::Number { is_real: true },
-            (DataType::Boolean, DataType::Boolean | DataType::Int16 | DataType::Int32) => Notation::Boolean,
-            (_, number) if number.is_number() => Notation::Number { is_real: number == DataType::Float32 },
-            (DataType::Utf8, DataType::Utf8) if ours.length.is_some_and(|length| length.blanks_ignored) => Notation::Padded,
+            (DataType::Boolean, DataType::Boolean | DataType::Int16 | DataType::Int32) => {
+                Notation::Boolean
+            }
+            (_, number) if number.is_number() => {
+                Notation::Number { is_real: number == DataType::Float32 }
+            }
+            (DataType::Utf8, DataType::Utf8)
+                if ours.length.is_some_and(|length| length.blanks_ignored) =>
+            {
+                Notation::Padded
+            }
             (DataType::Utf8, DataType::Utf8) => Notation::Verbatim,
             (DataType::List(_), _) if ours.length.is_some() => Notation::Padded,
-            (DataType::Decimal128(..), _) if theirs.type_id == documents::NUMBER => Notation::Number { is_real: false },
+            (DataType::Decimal128(..), _) if theirs.type_id == documents::NUMBER => {
+                Notation::Number { is_real: false }
+            }
             (own, DataType::Utf8) if is_mixed => Notation::Parsed(own.clone()),
             _ if theirs.source_type.starts_with("jsonb") => Notation::Verbatim,
             (own @ DataType::List(_), DataType::LargeBinary) => Notation::Parsed(own.clone()),
@@ -90,17 +107,33 @@ impl Notation {
         let changed = match self {
             Notation::Verbatim => None,
             Notation::Number { is_real: false } if bytes.iter().all(u8::is_ascii_digit) => None,
-            Notation::Padded if text.starts_with('{') => Some(text.split('"').map(|part| part.trim_end_matches(' ')).collect()),
-            Notation::Padded => Some(text.trim_end_matches(' ').to_owned()),
-            Notation::Boolean => [("1", "t"), ("0", "f")].iter().find(|(digit, _)| *digit == text).map(|(_, letter)| (*letter).to_owned()),
-            Notation::Number { is_real } => {
-                Some(text.split(['{', '[', ',', ']', '}']).map(|item| number(item, *is_real)).collect::<Vec<_>>().join(","))
+            Notation::Padded if text.starts_with('{') => {
+                Some(text.split('"').map(|part| part.trim_end_matches(' ')).collect())
             }
-            Notation::Json => serde_json::from_str(text).ok().map(|value| json(&value)).or_else(|| parsed(text, &DataType::LargeBinary)),
+            Notation::Padded => Some(text.trim_end_matches(' ').to_owned()),
+            Notation::Boolean => [("1", "t"), ("0", "f")]
+                .iter()
+                .find(|(digit, _)| *digit == text)
+                .map(|(_, letter)| (*letter).to_owned()),
+            Notation::Number { is_real } => Some(
+                text.split(['{', '[', ',', ']', '}'])
+                    .map(|item| number(item, *is_real))
+                    .collect::<Vec<_>>()
+                    .join(","),
+            ),
+            Notation::Json => serde_json::from_str(text)
+                .ok()
+                .map(|value| json(&value))
+                .or_else(|| parsed(text, &DataType::LargeBinary)),
             Notation::Temporal { is_mixed } => {
-                let (local, zone) = text.strip_suffix("+00").map_or((text, ""), |local| (local, "+00"));
+                let (local, zone) =
+                    text.strip_suffix("+00").map_or((text, ""), |local| (local, "+00"));
                 let local = without_fraction_zeros(local);
-                Some(if *is_mixed { local.trim_end_matches(" 00:00:00").to_owned() } else { format!("{local}{zone}") })
+                Some(if *is_mixed {
+                    local.trim_end_matches(" 00:00:00").to_owned()
+                } else {
+                    format!("{local}{zone}")
+                })
             }
             Notation::Parsed(data_type) => parsed(text, data_type),
         };

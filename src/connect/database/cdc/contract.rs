@@ -28,7 +28,9 @@ pub(crate) fn gap(reason: impl Display) -> Error {
 
 /// The error for a log that has other commits before our position than those that were read.
 pub(crate) fn diverged() -> Error {
-    gap("the server's history differs from what was read; it was restored, or has failed over to a replica that was behind")
+    gap(
+        "the server's history differs from what was read; it was restored, or has failed over to a replica that was behind",
+    )
 }
 
 /// The error for a server or table that is not set up for capture.
@@ -65,7 +67,9 @@ pub(crate) enum SnapshotVisibility {
 }
 
 /// A position in a replication log, persisted as its text.
-pub(crate) trait LogPosition: Clone + Display + FromStr<Err = Error> + Send + Sync + 'static {
+pub(crate) trait LogPosition:
+    Clone + Display + FromStr<Err = Error> + Send + Sync + 'static
+{
     /// A commit, or progress without one.
     type LogStep: Clone + Display + Send + Sync + 'static;
 
@@ -162,11 +166,19 @@ impl<S> LogSender<S> {
     }
 
     /// Waits while the queue is full.
-    pub async fn send(&self, step: S, rows: PacketSpool, effects: TransactionEffects) -> Result<()> {
+    pub async fn send(
+        &self,
+        step: S,
+        rows: PacketSpool,
+        effects: TransactionEffects,
+    ) -> Result<()> {
         let bytes = (rows.bytes(|_| true) + TRANSACTION_BYTES).min(QUEUE_BYTES / 2);
         let closed = || Error::cancelled("the log is closed");
-        let permits = self.permits.clone().acquire_many_owned(bytes as u32).await.map_err(|_| closed())?;
-        self.transactions.send(Ok(CdcTransaction { step, rows, effects, _permit: permits })).map_err(|_| closed())
+        let permits =
+            self.permits.clone().acquire_many_owned(bytes as u32).await.map_err(|_| closed())?;
+        self.transactions
+            .send(Ok(CdcTransaction { step, rows, effects, _permit: permits }))
+            .map_err(|_| closed())
     }
 }
 
@@ -192,13 +204,20 @@ pub(crate) struct ReplicationLog<P: LogPosition> {
 
 impl<P: LogPosition> ReplicationLog<P> {
     /// Runs `read` until it fails or the log is dropped.
-    pub fn start<F>(spool_dir: PathBuf, read: impl FnOnce(LogSender<P::LogStep>, watch::Receiver<Option<P>>) -> F) -> Self
+    pub fn start<F>(
+        spool_dir: PathBuf,
+        read: impl FnOnce(LogSender<P::LogStep>, watch::Receiver<Option<P>>) -> F,
+    ) -> Self
     where
         F: Future<Output = Result<std::convert::Infallible>> + Send + 'static,
     {
-        let ((sender, transactions), (acknowledged, durable)) = (mpsc::unbounded_channel(), watch::channel(None));
+        let ((sender, transactions), (acknowledged, durable)) =
+            (mpsc::unbounded_channel(), watch::channel(None));
         let permits = Arc::new(Semaphore::new(QUEUE_BYTES));
-        let reading = read(LogSender { transactions: sender.clone(), permits, spool_dir: Arc::new(spool_dir) }, durable);
+        let reading = read(
+            LogSender { transactions: sender.clone(), permits, spool_dir: Arc::new(spool_dir) },
+            durable,
+        );
         let task = eddyline_env::spawn::source(async move {
             let Err(error) = reading.await;
             // The receiver is gone if the log was dropped.
@@ -209,7 +228,10 @@ impl<P: LogPosition> ReplicationLog<P> {
 
     /// Cancel-safe.
     pub async fn next(&mut self) -> Result<CdcTransaction<P::LogStep>> {
-        self.transactions.recv().await.unwrap_or_else(|| Err(Error::internal("the replication log reader exited")))
+        self.transactions
+            .recv()
+            .await
+            .unwrap_or_else(|| Err(Error::internal("the replication log reader exited")))
     }
 
     /// Whether `next` has to wait.
@@ -273,7 +295,12 @@ pub(crate) trait CdcDatabase: UpstreamCatalog + Sized + 'static {
     async fn begin(&mut self) -> Result<Self::SnapshotPosition>;
 
     /// Sends rows of the snapshot. For [`SnapshotRows::After`], returns the key of the last one as SQL constants.
-    async fn read(&mut self, table: &UpstreamTable, rows: SnapshotRows<'_>, out: mpsc::Sender<CdcPacket>) -> Result<Vec<String>>;
+    async fn read(
+        &mut self,
+        table: &UpstreamTable,
+        rows: SnapshotRows<'_>,
+        out: mpsc::Sender<CdcPacket>,
+    ) -> Result<Vec<String>>;
 
     /// Ends the snapshot.
     async fn end(&mut self) -> Result<()>;
@@ -286,7 +313,12 @@ pub(crate) trait CdcDatabase: UpstreamCatalog + Sized + 'static {
 pub(crate) trait UpstreamCatalog: Send {
     /// The inner error says why the table cannot be replicated. If `is_attached`, it must already be published.
     /// `inherits`: the rows of inheritance children belong to it.
-    async fn describe(&mut self, table: &TableName, is_attached: bool, inherits: bool) -> Result<Result<UpstreamTable>>;
+    async fn describe(
+        &mut self,
+        table: &TableName,
+        is_attached: bool,
+        inherits: bool,
+    ) -> Result<Result<UpstreamTable>>;
 
     /// The [`LogPosition::offset`] from which on the definitions that were just read may be used.
     async fn described_offset(&mut self) -> Result<u64> {

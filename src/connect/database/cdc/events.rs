@@ -23,7 +23,10 @@ pub(super) struct CommitText {
 
 impl CommitText {
     pub fn new((micros, transaction): (i64, String)) -> Self {
-        CommitText { time: chrono::DateTime::from_timestamp_micros(micros).unwrap_or_default().to_rfc3339(), transaction }
+        CommitText {
+            time: chrono::DateTime::from_timestamp_micros(micros).unwrap_or_default().to_rfc3339(),
+            transaction,
+        }
     }
 }
 
@@ -34,14 +37,23 @@ fn image<'a>(values: impl Iterator<Item = (&'a LoggedColumn, &'a CdcValue<'a>)>)
             (None, _) => "null".to_owned(),
             (Some(text), ImageKind::Boolean) => matches!(&*text, "t" | "1").to_string(),
             // jsonb has no NaN, no infinity and no NUL.
-            (Some(text), ImageKind::Verbatim) if !text.ends_with(['N', 'y']) && !text.replace("\\\\", "").contains("\\u0000") => {
+            (Some(text), ImageKind::Verbatim)
+                if !text.ends_with(['N', 'y']) && !text.replace("\\\\", "").contains("\\u0000") =>
+            {
                 text.into_owned()
             }
             (Some(text), _) => string(&text),
         };
         format!("{}:{value}", string(&column.name))
     };
-    format!("{{{}}}", values.filter(|(_, value)| **value != CdcValue::Unchanged).map(member).collect::<Vec<_>>().join(","))
+    format!(
+        "{{{}}}",
+        values
+            .filter(|(_, value)| **value != CdcValue::Unchanged)
+            .map(member)
+            .collect::<Vec<_>>()
+            .join(",")
+    )
 }
 
 /// One row for each change, numbered after `last_id`. Images leave out what the log omits, and what the source's user may not read.
@@ -53,14 +65,17 @@ pub(super) fn events(
     last_id: &mut u64,
 ) -> Result<CdcPacket> {
     let has_private = table.has_hidden_columns;
-    let is_shown =
-        |logged: &LoggedColumn| !has_private || table.columns.iter().any(|column| column.name == logged.name && !column.is_private);
+    let is_shown = |logged: &LoggedColumn| {
+        !has_private
+            || table.columns.iter().any(|column| column.name == logged.name && !column.is_private)
+    };
     let is_old_whole = layout.columns.iter().all(|column| !column.is_identity);
     let mut bytes = header(EVENT_COLUMNS.map(|(name, _)| name));
     let mut before = None;
     for_each_record(&packet.bytes, |kind, values| {
         let shown = layout.columns.iter().zip(values).filter(|(column, _)| is_shown(column));
-        let old = || Some(image(shown.clone().filter(|(column, _)| is_old_whole || column.is_identity)));
+        let old =
+            || Some(image(shown.clone().filter(|(column, _)| is_old_whole || column.is_identity)));
         let (operation, before, after) = match kind {
             record::BEFORE => return before = old(),
             record::DELETE => ("delete", old(), None),

@@ -19,7 +19,9 @@ const MAX_MIGRATION_INTERVAL: Duration = Duration::from_secs(60);
 /// Whether a statement may succeed later without anybody's help.
 fn is_transient(error: &Error) -> bool {
     error.kind() != ErrorKind::User
-        || ["08", "40", "53", "55006", "55P03", "57", "58"].iter().any(|code| error.sqlstate().0.starts_with(code))
+        || ["08", "40", "53", "55006", "55P03", "57", "58"]
+            .iter()
+            .any(|code| error.sqlstate().0.starts_with(code))
 }
 
 impl<S> CdcTable<S> {
@@ -33,14 +35,16 @@ impl<S> CdcTable<S> {
             Err(reason) => {
                 self.make_stale(&reason);
                 // A migration may leave a table without a key for a moment.
-                self.state.may_recover = reason.sqlstate() == SqlState::NOT_IN_PREREQUISITE_STATE && !self.options.has_events;
+                self.state.may_recover = reason.sqlstate() == SqlState::NOT_IN_PREREQUISITE_STATE
+                    && !self.options.has_events;
                 return;
             }
         };
         let old = self.state.schema.definition.as_ref();
         let is_replaced = old.is_some_and(|old| old.identity != new.identity);
         if is_replaced && !self.state.is_requested {
-            let or_publication = if new.oid.is_some() { ", or its publication was changed" } else { "" };
+            let or_publication =
+                if new.oid.is_some() { ", or its publication was changed" } else { "" };
             let message = format!("table {} was replaced at the source{or_publication}", self.name);
             return self.make_stale(&Error::unavailable(message));
         }
@@ -68,11 +72,20 @@ impl<S> CdcTable<S> {
 
     fn check_granted(&self, new: &UpstreamTable) -> Result<()> {
         let schema = &self.state.schema;
-        let is_revoked =
-            |old: &&SourceColumn| new.column(old.number).is_some_and(|now| now.is_private && (new.oid.is_some() || now.name == old.name));
-        let revoked = schema.bindings.iter().filter_map(|binding| schema.source_of(binding.position)).find(is_revoked);
+        let is_revoked = |old: &&SourceColumn| {
+            new.column(old.number)
+                .is_some_and(|now| now.is_private && (new.oid.is_some() || now.name == old.name))
+        };
+        let revoked = schema
+            .bindings
+            .iter()
+            .filter_map(|binding| schema.source_of(binding.position))
+            .find(is_revoked);
         revoked.map_or(Ok(()), |column| {
-            Err(not_ready(format!("the source's user may no longer read column \"{}\"", column.name), "Grant it again, or drop it here."))
+            Err(not_ready(
+                format!("the source's user may no longer read column \"{}\"", column.name),
+                "Grant it again, or drop it here.",
+            ))
         })
     }
 
@@ -94,7 +107,12 @@ impl<S> CdcTable<S> {
     /// Handles the first logged change of a partition, made by transaction `xid`. `is_keyed`: its old rows have only their key.
     pub fn note_partition(&mut self, oid: u32, is_keyed: bool, xid: u32) {
         let oid = oid.to_string();
-        let attached_by = self.state.schema.definition.as_ref().and_then(|definition| definition.parts.get(&oid)?.attached_by);
+        let attached_by = self
+            .state
+            .schema
+            .definition
+            .as_ref()
+            .and_then(|definition| definition.parts.get(&oid)?.attached_by);
         if is_keyed && !self.has_key() {
             self.suspend("changes of a partition without REPLICA IDENTITY FULL");
         }
@@ -115,15 +133,23 @@ impl<S> CdcTable<S> {
             RowImpact::None => {}
             RowImpact::Ambiguous
                 if self.options.has_events
-                    && self.state.schema.definition.as_ref().is_some_and(|of| of.has_hidden_columns && of.oid.is_some()) =>
+                    && self
+                        .state
+                        .schema
+                        .definition
+                        .as_ref()
+                        .is_some_and(|of| of.has_hidden_columns && of.oid.is_some()) =>
             {
-                self.invalidate(&TableInvalidation::Changed("a schema change that leaves unclear which columns are private"));
+                self.invalidate(&TableInvalidation::Changed(
+                    "a schema change that leaves unclear which columns are private",
+                ));
             }
             RowImpact::Changed(reason) if self.options.has_events => {
                 self.state.note = Some(format!("rows may have changed without events in {reason}"))
             }
             RowImpact::Attached(new) => {
-                let is_rest_copied = self.state.phase == SnapshotPhase::Streaming || !self.state.partitions.is_empty();
+                let is_rest_copied = self.state.phase == SnapshotPhase::Streaming
+                    || !self.state.partitions.is_empty();
                 let partitions = [new, self.state.partitions.clone()].concat();
                 self.copy_again("a partition was attached");
                 if is_rest_copied && self.has_key() && self.is_copying() {
@@ -138,7 +164,8 @@ impl<S> CdcTable<S> {
     /// Decides what follows from the definitions on both sides.
     pub fn plan(&mut self) {
         (self.is_dirty, self.resolved, self.migration) = (true, None, None);
-        let is_automatic = self.options.changes_schema.unwrap_or(self.mode.changes_schema) && !self.options.has_events;
+        let is_automatic = self.options.changes_schema.unwrap_or(self.mode.changes_schema)
+            && !self.options.has_events;
         if !self.state.follows {
             self.state.schema.blank.clear();
         }
@@ -159,16 +186,23 @@ impl<S> CdcTable<S> {
         if self.is_stale() || !self.state.follows && !self.is_described {
             return;
         }
-        let is_awaited = self.mode.is_staged && self.options.rewrite_of.is_some() && !self.options.is_converted;
+        let is_awaited =
+            self.mode.is_staged && self.options.rewrite_of.is_some() && !self.options.is_converted;
         match rewrite {
             Some(rewrite) if !is_automatic || is_awaited => self.make_stale(
-                &Error::unavailable(format!("table {} has changed at the source, and the copy needs {}", self.name, rewrite.actions))
-                    .with_hint("ALTER TABLE ... RESNAPSHOT does that, and copies it again."),
+                &Error::unavailable(format!(
+                    "table {} has changed at the source, and the copy needs {}",
+                    self.name, rewrite.actions
+                ))
+                .with_hint("ALTER TABLE ... RESNAPSHOT does that, and copies it again."),
             ),
             rewrite if self.mode.is_staged => self.migration = rewrite,
             rewrite => {
                 let schema = &self.state.schema;
-                self.migration = schema.column_migration(&self.relation).or(rewrite).or_else(|| schema.modifier_migration(&self.relation));
+                self.migration = schema
+                    .column_migration(&self.relation)
+                    .or(rewrite)
+                    .or_else(|| schema.modifier_migration(&self.relation));
             }
         }
     }
@@ -182,26 +216,44 @@ impl<S> CdcTable<S> {
     }
 
     /// Handles the result of a statement that has run for `duration`.
-    pub fn finish_migration(&mut self, migration: &TableMigration, result: Result<()>, duration: Duration) {
+    pub fn finish_migration(
+        &mut self,
+        migration: &TableMigration,
+        result: Result<()>,
+        duration: Duration,
+    ) {
         self.next_migration_at = clock::now() + MIGRATION_INTERVAL;
-        let Some(error) = result.err().filter(|_| self.migration.as_ref() == Some(migration)) else { return self.set_last_error(None) };
-        let message = format!("the change at the source was not followed ({}): {}", migration.actions, error.message());
+        let Some(error) = result.err().filter(|_| self.migration.as_ref() == Some(migration))
+        else {
+            return self.set_last_error(None);
+        };
+        let message = format!(
+            "the change at the source was not followed ({}): {}",
+            migration.actions,
+            error.message()
+        );
         if is_transient(&error) {
             self.next_migration_at += (duration * 4).min(MAX_MIGRATION_INTERVAL);
-            return self.set_last_error(Some(format!("waiting to run {}: {}", migration.actions, with_hint(&error))));
+            return self.set_last_error(Some(format!(
+                "waiting to run {}: {}",
+                migration.actions,
+                with_hint(&error)
+            )));
         }
         self.state.schema.planned.retain(|change| !migration.changes.contains(change));
         if migration.kind != MigrationKind::Rewrite {
             self.decline(&migration.kind);
             (self.state.note, self.last_error) = (Some(message), None);
-        } else if self.refused.replace(migration.statement.clone()).as_ref() != Some(&migration.statement) {
+        } else if self.refused.replace(migration.statement.clone()).as_ref()
+            != Some(&migration.statement)
+        {
             // The source may have changed again meanwhile.
             self.restart();
         } else {
-            self.make_stale(
-                &Error::unavailable(message)
-                    .with_hint(format!("{} Then run ALTER TABLE ... RESNAPSHOT.", error.hint().unwrap_or("Remove the cause."))),
-            );
+            self.make_stale(&Error::unavailable(message).with_hint(format!(
+                "{} Then run ALTER TABLE ... RESNAPSHOT.",
+                error.hint().unwrap_or("Remove the cause.")
+            )));
         }
         self.plan();
     }
@@ -209,15 +261,25 @@ impl<S> CdcTable<S> {
     /// The header for packets with these upstream columns. It does not name those that are not captured.
     pub fn header(&self, numbers: impl Iterator<Item = u32>, commit_time: Option<&str>) -> Vec<u8> {
         let name = |number: u32| {
-            let is_live = |at: &usize| self.state.schema.source_of(*at).is_some() && *at < self.relation.columns.len();
+            let is_live = |at: &usize| {
+                self.state.schema.source_of(*at).is_some() && *at < self.relation.columns.len()
+            };
             let mut positions = self.state.schema.positions(number).filter(is_live);
             match self.mode.is_positional {
                 true => positional_name(positions),
-                false => positions.next().map(|at| self.relation.columns[at].name.clone()).unwrap_or_default(),
+                false => positions
+                    .next()
+                    .map(|at| self.relation.columns[at].name.clone())
+                    .unwrap_or_default(),
             }
         };
-        let timestamp = self.options.timestamp.as_ref().and_then(|name| self.relation.position_of(name));
-        header(numbers.map(name).chain(timestamp.zip(commit_time).map(|(at, time)| constant_name(at, time))))
+        let timestamp =
+            self.options.timestamp.as_ref().and_then(|name| self.relation.position_of(name));
+        header(
+            numbers
+                .map(name)
+                .chain(timestamp.zip(commit_time).map(|(at, time)| constant_name(at, time))),
+        )
     }
 
     /// Sets [`CdcTable::resolved`] for a layout, or suspends the table.
@@ -226,8 +288,9 @@ impl<S> CdcTable<S> {
             return;
         }
         self.is_dirty = true;
-        self.resolved =
-            self.state.schema.resolve(layout).map(|numbers| (layout.clone(), numbers.clone(), self.header(numbers.into_iter(), None)));
+        self.resolved = self.state.schema.resolve(layout).map(|numbers| {
+            (layout.clone(), numbers.clone(), self.header(numbers.into_iter(), None))
+        });
         if self.resolved.is_none() {
             self.suspend("several schema changes");
         }

@@ -23,9 +23,12 @@ pub(super) struct LogGap {
 impl<D: CdcDatabase> CdcReader<D> {
     /// Reports an error and backs off. After a gap, starts a new log if no table depends on the old one or the user requests it.
     pub(super) async fn recover(&mut self, error: Error, wait: Duration) -> Result<()> {
-        let is_poison = POISON.iter().any(|code| error.sqlstate().0.starts_with(code)) && error.hint().is_none();
+        let is_poison = POISON.iter().any(|code| error.sqlstate().0.starts_with(code))
+            && error.hint().is_none();
         let error = if is_poison {
-            error.with_hint("If this persists, ALTER SOURCE ... RESNAPSHOT continues at the end of the log.")
+            error.with_hint(
+                "If this persists, ALTER SOURCE ... RESNAPSHOT continues at the end of the log.",
+            )
         } else {
             error
         };
@@ -37,14 +40,19 @@ impl<D: CdcDatabase> CdcReader<D> {
         self.tables.values_mut().for_each(CdcTable::interrupt);
         self.upstream = None;
         if error.sqlstate() == GAP && self.position.is_some() {
-            self.gap = Some(LogGap { address: (self.options.login.host.clone(), self.options.login.port), reason });
+            self.gap = Some(LogGap {
+                address: (self.options.login.host.clone(), self.options.login.port),
+                reason,
+            });
         }
         let until = clock::now() + wait;
         while clock::now() < until {
             self.read_catalog()?;
             let states = || self.tables.values().map(|table| &table.state);
             let is_requested = states().any(|state| state.is_requested);
-            if self.gap.is_some() && (is_requested || states().all(|state| !state.follows)) || is_poison && is_requested && wait > TICK {
+            if self.gap.is_some() && (is_requested || states().all(|state| !state.follows))
+                || is_poison && is_requested && wait > TICK
+            {
                 for table in self.tables.values_mut() {
                     table.state.follows &= !table.options.has_events;
                     match table.is_copying() {
@@ -52,7 +60,8 @@ impl<D: CdcDatabase> CdcReader<D> {
                         false => table.make_stale(&error),
                     }
                 }
-                (self.position, self.partial, self.replaces_slot, self.gap, self.outbox.outage) = (None, None, true, None, None);
+                (self.position, self.partial, self.replaces_slot, self.gap, self.outbox.outage) =
+                    (None, None, true, None, None);
                 return self.flush(true).await;
             }
             self.publish_faults().await;
@@ -60,7 +69,9 @@ impl<D: CdcDatabase> CdcReader<D> {
             if self.gap.is_some() && self.is_incomplete() {
                 // The rest of the transaction will never come.
                 let released = self.context.host.set_incomplete(false).await;
-                released.unwrap_or_else(|error| tracing::warn!(%error, "could not release waiting readers"));
+                released.unwrap_or_else(
+                    |error| tracing::warn!(%error, "could not release waiting readers"),
+                );
             }
             clock::sleep(TICK.min(wait)).await;
         }
@@ -69,9 +80,9 @@ impl<D: CdcDatabase> CdcReader<D> {
 
     /// Reads which tables have rejected values, as of a checkpoint with these offsets.
     pub(super) async fn read_rejections(&mut self, durable: &Offsets) -> Result<()> {
-        for (id, table) in
-            self.tables.iter_mut().filter(|(_, table)| table.state.phase == SnapshotPhase::Streaming && table.has_rejected != Some(true))
-        {
+        for (id, table) in self.tables.iter_mut().filter(|(_, table)| {
+            table.state.phase == SnapshotPhase::Streaming && table.has_rejected != Some(true)
+        }) {
             // An earlier checkpoint has the mark from before the snapshot.
             if super::reader::stored::<SnapshotCount>(durable, &state_note(*id))?
                 .is_some_and(|stored| stored.generation == table.state.generation)
@@ -84,11 +95,12 @@ impl<D: CdcDatabase> CdcReader<D> {
 
     /// Copies the tables again that an earlier release may have left wrong.
     pub(super) async fn check_upgraded_tables(&mut self) -> Result<()> {
-        for (id, table) in
-            self.tables.iter_mut().filter(|(_, table)| table.state.is_unchecked && table.is_described && table.mode.is_positional)
-        {
+        for (id, table) in self.tables.iter_mut().filter(|(_, table)| {
+            table.state.is_unchecked && table.is_described && table.mode.is_positional
+        }) {
             let columns = table.state.schema.captured().unwrap_or_default().columns;
-            let has_user_types = table.options.snapshot && columns.iter().any(|column| !column.type_versions.is_empty());
+            let has_user_types = table.options.snapshot
+                && columns.iter().any(|column| !column.type_versions.is_empty());
             if has_user_types || self.context.host.has_error_records(*id).await? {
                 table.copy_again("an upgrade");
             }
@@ -106,17 +118,24 @@ impl<D: CdcDatabase> CdcReader<D> {
             let known = catalog.faults.get(id);
             let fault = match &table.state.phase {
                 _ if table.is_stale() || self.gap.is_some() => Some(RelationFault::Stale),
-                SnapshotPhase::Streaming if table.has_rejected.unwrap_or(known == Some(&RelationFault::Degraded)) => {
+                SnapshotPhase::Streaming
+                    if table.has_rejected.unwrap_or(known == Some(&RelationFault::Degraded)) =>
+                {
                     Some(RelationFault::Degraded)
                 }
-                SnapshotPhase::Streaming => {
-                    Some(Vec::from_iter(table.missing_columns())).filter(|all| !all.is_empty()).map(RelationFault::MissingColumns)
-                }
+                SnapshotPhase::Streaming => Some(Vec::from_iter(table.missing_columns()))
+                    .filter(|all| !all.is_empty())
+                    .map(RelationFault::MissingColumns),
                 _ => Some(RelationFault::Copying),
             };
             changed.extend((fault.as_ref() != known).then_some((*id, fault)));
         }
-        if !changed.is_empty() && !matches!(clock::timeout(4 * TICK, self.context.host.set_faults(changed)).await, Some(Ok(()))) {
+        if !changed.is_empty()
+            && !matches!(
+                clock::timeout(4 * TICK, self.context.host.set_faults(changed)).await,
+                Some(Ok(()))
+            )
+        {
             tracing::warn!(source = %self.context.source, "the status of captured tables is not published yet");
         }
     }

@@ -63,7 +63,12 @@ pub(super) fn sql_name(relation: &Relation) -> String {
     format!("{}.{}", quoted(split_schema(&relation.schema_name).1), quoted(&relation.name))
 }
 
-fn migration(table: &Relation, kind: MigrationKind, changes: Vec<ColumnChange>, actions: String) -> TableMigration {
+fn migration(
+    table: &Relation,
+    kind: MigrationKind,
+    changes: Vec<ColumnChange>,
+    actions: String,
+) -> TableMigration {
     TableMigration {
         statement: format!("ALTER TABLE {} {actions}", sql_name(table)),
         shown_types: Vec::new(),
@@ -75,7 +80,12 @@ fn migration(table: &Relation, kind: MigrationKind, changes: Vec<ColumnChange>, 
 }
 
 fn addition(column: &SourceColumn) -> ColumnChange {
-    ColumnChange::Add(ColumnBinding { position: 0, number: column.number, name: column.name.clone(), sql_type: column.sql_type.clone() })
+    ColumnChange::Add(ColumnBinding {
+        position: 0,
+        number: column.number,
+        name: column.name.clone(),
+        sql_type: column.sql_type.clone(),
+    })
 }
 
 fn add_column(column: &SourceColumn) -> String {
@@ -84,14 +94,18 @@ fn add_column(column: &SourceColumn) -> String {
 
 /// The precision and scale in a [`SourceColumn::sql_type`].
 fn numeric_modifier(sql_type: &str) -> Option<(u16, i16)> {
-    let (precision, scale) = sql_type.strip_prefix("numeric(")?.split_once(')')?.0.split_once(", ")?;
+    let (precision, scale) =
+        sql_type.strip_prefix("numeric(")?.split_once(')')?.0.split_once(", ")?;
     precision.parse().ok().zip(scale.parse().ok())
 }
 
 /// The type that releases up to cabf067 chose in place of a [`SourceColumn::sql_type`]. Their columns keep it.
 fn earlier_type(sql_type: &str) -> String {
     let element = sql_type.trim_end_matches("[]");
-    let earlier = match (element, numeric_modifier(element).map(|(precision, scale)| (precision as i16, scale))) {
+    let earlier = match (
+        element,
+        numeric_modifier(element).map(|(precision, scale)| (precision as i16, scale)),
+    ) {
         ("json", _) => "jsonb",
         (_, Some((precision @ ..=38, scale @ 0..))) if scale <= precision => element,
         (_, Some((precision, scale @ 0..=38))) if precision - scale <= 38 => "numeric",
@@ -104,17 +118,24 @@ fn earlier_type(sql_type: &str) -> String {
 
 /// The length of `char(n)`, `varchar(n)` or `vector(n)`.
 fn length(column: &ColumnDef) -> Option<u32> {
-    column.length.map(|length| length.chars).or_else(|| column.declared.as_ref()?.dimensions.map(u32::from))
+    column
+        .length
+        .map(|length| length.chars)
+        .or_else(|| column.declared.as_ref()?.dimensions.map(u32::from))
 }
 
 /// Whether a column has a [`SourceColumn::sql_type`].
 fn has_type(column: &ColumnDef, sql_type: &str) -> bool {
     if let Some(own) = column.numeric_modifier() {
-        return numeric_modifier(sql_type) == Some(own) && sql_type.ends_with("[]") == column.data_type.is_nested();
+        return numeric_modifier(sql_type) == Some(own)
+            && sql_type.ends_with("[]") == column.data_type.is_nested();
     }
-    let wanted = ["char(", "vector("].iter().find_map(|name| sql_type.strip_prefix(name)?.split(')').next()?.parse().ok());
-    sql_types::parse_name(sql_type).is_some_and(|parsed| sql_types::sql_name(&parsed) == sql_types::sql_name(&column.data_type))
-        && (length(column) == wanted || sql_type.ends_with("[]") && length(column).is_none())
+    let wanted = ["char(", "vector("]
+        .iter()
+        .find_map(|name| sql_type.strip_prefix(name)?.split(')').next()?.parse().ok());
+    sql_types::parse_name(sql_type).is_some_and(|parsed| {
+        sql_types::sql_name(&parsed) == sql_types::sql_name(&column.data_type)
+    }) && (length(column) == wanted || sql_type.ends_with("[]") && length(column).is_none())
 }
 
 /// Whether a column holds all values of a [`SourceColumn::sql_type`].
@@ -122,20 +143,25 @@ fn holds_type(column: &ColumnDef, sql_type: &str) -> bool {
     has_type(column, sql_type)
         || length(column).is_none()
             && column.numeric_modifier().is_none()
-            && sql_types::parse_name(sql_type)
-                .is_some_and(|of| holds(&column.data_type, &of) || holds(&column.data_type, &sql_types::legacy_storage(&of)))
+            && sql_types::parse_name(sql_type).is_some_and(|of| {
+                holds(&column.data_type, &of)
+                    || holds(&column.data_type, &sql_types::legacy_storage(&of))
+            })
 }
 
 /// Whether a column rounds the values of an upstream type instead of rejecting them.
 pub(super) fn rounds(column: &ColumnDef, sql_type: &str) -> bool {
     use DataType as T;
     match (&column.data_type, sql_types::parse_name(sql_type)) {
-        (T::Decimal128(_, ours), Some(T::Decimal128(_, theirs) | T::Decimal256(_, theirs))) => *ours < theirs,
-        (T::Decimal128(..), Some(NUMERIC)) => true,
-        (&NUMERIC, Some(theirs)) if theirs.is_sql_numeric() => {
-            column.numeric_modifier().is_some_and(|ours| numeric_modifier(sql_type).is_none_or(|theirs| ours.1 < theirs.1))
+        (T::Decimal128(_, ours), Some(T::Decimal128(_, theirs) | T::Decimal256(_, theirs))) => {
+            *ours < theirs
         }
-        (T::Date32, Some(T::Timestamp(..))) | (T::Decimal128(..) | T::Float32, Some(T::Float64)) => true,
+        (T::Decimal128(..), Some(NUMERIC)) => true,
+        (&NUMERIC, Some(theirs)) if theirs.is_sql_numeric() => column
+            .numeric_modifier()
+            .is_some_and(|ours| numeric_modifier(sql_type).is_none_or(|theirs| ours.1 < theirs.1)),
+        (T::Date32, Some(T::Timestamp(..)))
+        | (T::Decimal128(..) | T::Float32, Some(T::Float64)) => true,
         _ => false,
     }
 }
@@ -147,22 +173,33 @@ impl TrackedSchema {
         for change in std::mem::take(&mut self.planned) {
             let position = match &change {
                 ColumnChange::Add(new) => table.position_of(&new.name).unwrap_or(usize::MAX),
-                ColumnChange::Drop(at) | ColumnChange::Rename(at, _) | ColumnChange::Retype(at, _) => *at,
+                ColumnChange::Drop(at)
+                | ColumnChange::Rename(at, _)
+                | ColumnChange::Retype(at, _) => *at,
             };
-            match (change, table.columns.get(position), self.bindings.iter_mut().find(|binding| binding.position == position)) {
+            match (
+                change,
+                table.columns.get(position),
+                self.bindings.iter_mut().find(|binding| binding.position == position),
+            ) {
                 (ColumnChange::Add(new), Some(ours), None) if has_type(ours, &new.sql_type) => {
                     lacks_values |= !self.blank.contains(&new.number);
                     self.shown.insert(new.number);
                     self.bindings.push(ColumnBinding { position, ..new });
                 }
                 // A new upstream column of its name may have been bound to it meanwhile.
-                (ColumnChange::Drop(_), Some(ours), Some(binding)) if ours.hidden => self.added.extend([binding.number]),
-                (ColumnChange::Rename(_, name), Some(ours), Some(binding)) if ours.name == name => binding.name = name,
+                (ColumnChange::Drop(_), Some(ours), Some(binding)) if ours.hidden => {
+                    self.added.extend([binding.number])
+                }
+                (ColumnChange::Rename(_, name), Some(ours), Some(binding)) if ours.name == name => {
+                    binding.name = name
+                }
                 (ColumnChange::Retype(_, to), Some(ours), Some(binding)) if has_type(ours, &to) => {
                     self.shown.insert(binding.number);
                     binding.sql_type = to;
                 }
-                (ColumnChange::Add(_), Some(_), _) | (_, Some(ColumnDef { hidden: true, .. }), _) => {}
+                (ColumnChange::Add(_), Some(_), _)
+                | (_, Some(ColumnDef { hidden: true, .. }), _) => {}
                 (change, ..) => self.planned.push(change),
             }
         }
@@ -173,11 +210,18 @@ impl TrackedSchema {
     pub fn settle(&mut self, table: &Relation, is_automatic: bool) {
         let Some(definition) = &self.definition else { return };
         for binding in &mut self.bindings {
-            let Some((ours, theirs)) = table.columns.get(binding.position).zip(definition.column(binding.number)) else { continue };
+            let Some((ours, theirs)) =
+                table.columns.get(binding.position).zip(definition.column(binding.number))
+            else {
+                continue;
+            };
             if !is_automatic || ours.name == theirs.name {
                 binding.name.clone_from(&theirs.name);
             }
-            self.shown.extend((ours.scalar_type.is_some() && ours.scalar_type == theirs.shown_type()).then_some(binding.number));
+            self.shown.extend(
+                (ours.scalar_type.is_some() && ours.scalar_type == theirs.shown_type())
+                    .then_some(binding.number),
+            );
             // A type that the user has chosen stays for as long as it holds the values.
             let is_chosen = || !is_automatic || !has_type(ours, &binding.sql_type);
             if binding.sql_type != theirs.sql_type
@@ -188,13 +232,21 @@ impl TrackedSchema {
                 binding.sql_type.clone_from(&theirs.sql_type);
             }
         }
-        self.added
-            .retain(|number| is_automatic && definition.column(*number).is_some() && self.bindings.iter().all(|of| of.number != *number));
+        self.added.retain(|number| {
+            is_automatic
+                && definition.column(*number).is_some()
+                && self.bindings.iter().all(|of| of.number != *number)
+        });
     }
 
     /// Our columns whose upstream column was dropped, and that still have its values.
     pub fn orphans(&self) -> impl Iterator<Item = usize> {
-        self.bindings.iter().filter(|binding| !binding.name.is_empty() && self.source_of(binding.position).is_none()).map(|of| of.position)
+        self.bindings
+            .iter()
+            .filter(|binding| {
+                !binding.name.is_empty() && self.source_of(binding.position).is_none()
+            })
+            .map(|of| of.position)
     }
 
     /// Gives up a change. Returns whether a column must become NULL.
@@ -202,8 +254,12 @@ impl TrackedSchema {
         match kind {
             MigrationKind::Add(numbers) => self.added.retain(|number| !numbers.contains(number)),
             MigrationKind::DropOrRename(position) => {
-                let name = self.source_of(*position).map(|theirs| theirs.name.clone()).unwrap_or_default();
-                self.bindings.iter_mut().filter(|binding| binding.position == *position).for_each(|binding| binding.name.clone_from(&name));
+                let name =
+                    self.source_of(*position).map(|theirs| theirs.name.clone()).unwrap_or_default();
+                self.bindings
+                    .iter_mut()
+                    .filter(|binding| binding.position == *position)
+                    .for_each(|binding| binding.name.clone_from(&name));
                 return name.is_empty();
             }
             MigrationKind::Rewrite => {}
@@ -218,7 +274,10 @@ impl TrackedSchema {
         let alter = |at: usize, new_name: Option<&str>| {
             let name = quoted(&table.columns.get(at)?.name);
             let (change, action) = match new_name {
-                Some(new) => (ColumnChange::Rename(at, new.to_owned()), format!("RENAME COLUMN {name} TO {}", quoted(new))),
+                Some(new) => (
+                    ColumnChange::Rename(at, new.to_owned()),
+                    format!("RENAME COLUMN {name} TO {}", quoted(new)),
+                ),
                 None => (ColumnChange::Drop(at), format!("DROP COLUMN {name}")),
             };
             Some(migration(table, MigrationKind::DropOrRename(at), vec![change], action))
@@ -226,68 +285,127 @@ impl TrackedSchema {
         if let Some(orphan) = self.orphans().find(|at| !table.key.contains(at)) {
             return alter(orphan, None);
         }
-        let new_name = |of: &ColumnBinding| Some((of.position, definition.column(of.number).filter(|theirs| theirs.name != of.name)?));
+        let new_name = |of: &ColumnBinding| {
+            Some((
+                of.position,
+                definition.column(of.number).filter(|theirs| theirs.name != of.name)?,
+            ))
+        };
         let renamed = Vec::from_iter(self.bindings.iter().filter_map(new_name));
-        let waits = |theirs: &SourceColumn| renamed.iter().any(|(at, _)| table.position_of(&theirs.name) == Some(*at));
+        let waits = |theirs: &SourceColumn| {
+            renamed.iter().any(|(at, _)| table.position_of(&theirs.name) == Some(*at))
+        };
         if let Some((at, theirs)) = renamed.iter().min_by_key(|(_, theirs)| waits(theirs)) {
             return match table.position_of(&theirs.name) {
                 // It has replaced a dropped column that a view reads, and now fills that one.
-                Some(other) if self.source_of(other) == Some(theirs) && !table.key.contains(at) => alter(*at, None),
-                Some(other) if waits(theirs) => alter(other, Some(&format!("eddyline_renaming_{other}"))),
+                Some(other) if self.source_of(other) == Some(theirs) && !table.key.contains(at) => {
+                    alter(*at, None)
+                }
+                Some(other) if waits(theirs) => {
+                    alter(other, Some(&format!("eddyline_renaming_{other}")))
+                }
                 _ => alter(*at, Some(&theirs.name)),
             };
         }
-        let added = definition.columns.iter().filter(|column| self.added.contains(&column.number) && !column.is_private);
-        let (numbers, actions): (Vec<_>, Vec<_>) = added.clone().map(|column| (column.number, add_column(column))).unzip();
-        (!numbers.is_empty()).then(|| migration(table, MigrationKind::Add(numbers), added.map(addition).collect(), actions.join(", ")))
+        let added = definition
+            .columns
+            .iter()
+            .filter(|column| self.added.contains(&column.number) && !column.is_private);
+        let (numbers, actions): (Vec<_>, Vec<_>) =
+            added.clone().map(|column| (column.number, add_column(column))).unzip();
+        (!numbers.is_empty()).then(|| {
+            migration(
+                table,
+                MigrationKind::Add(numbers),
+                added.map(addition).collect(),
+                actions.join(", "),
+            )
+        })
     }
 
     /// The change that shows the upstream lengths and precisions, if those are not shown.
     pub fn modifier_migration(&self, table: &Relation) -> Option<TableMigration> {
         let definition = self.definition.as_ref().filter(|_| !self.has_declined_modifiers)?;
         let outdated = |binding: &ColumnBinding| {
-            let (ours, theirs) = (table.columns.get(binding.position)?, definition.column(binding.number)?);
+            let (ours, theirs) =
+                (table.columns.get(binding.position)?, definition.column(binding.number)?);
             let is_plain = !ours.hidden
                 && ours.declared.is_none()
                 && ours.without_shown_type().scalar_type.is_none()
                 && has_type(ours, &theirs.sql_type);
-            (self.shown.contains(&binding.number) && is_plain && ours.scalar_type != theirs.shown_type())
-                .then(|| (binding.position, theirs.shown_type()))
+            (self.shown.contains(&binding.number)
+                && is_plain
+                && ours.scalar_type != theirs.shown_type())
+            .then(|| (binding.position, theirs.shown_type()))
         };
-        let shown_types = Some(Vec::from_iter(self.bindings.iter().filter_map(outdated))).filter(|all| !all.is_empty())?;
+        let shown_types = Some(Vec::from_iter(self.bindings.iter().filter_map(outdated)))
+            .filter(|all| !all.is_empty())?;
         Some(TableMigration {
             shown_types,
-            ..migration(table, MigrationKind::Modifiers, Vec::new(), "a change of a length or precision".into())
+            ..migration(
+                table,
+                MigrationKind::Modifiers,
+                Vec::new(),
+                "a change of a length or precision".into(),
+            )
         })
     }
 
     /// The statement that gives the table the upstream types and key, if it needs one.
     pub fn rewrite(&self, table: &Relation) -> Option<TableMigration> {
-        let definition = self.definition.as_ref().filter(|of| !table.append_only && !of.is_schemaless)?;
+        let definition =
+            self.definition.as_ref().filter(|of| !table.append_only && !of.is_schemaless)?;
         let new_type = |of: &ColumnBinding| {
-            let theirs = definition.column(of.number).filter(|theirs| theirs.sql_type != of.sql_type)?;
+            let theirs =
+                definition.column(of.number).filter(|theirs| theirs.sql_type != of.sql_type)?;
             Some((table.columns.get(of.position)?, theirs.sql_type.clone()))
         };
         let mut retyped = Vec::from_iter(self.bindings.iter().filter_map(new_type));
         let ours = |theirs: &SourceColumn| table.columns.get(self.positions(theirs.number).min()?);
         let key = Vec::from_iter(definition.key.iter().filter_map(|name| definition.named(name)));
-        let key_list = key.iter().map(|theirs| quoted(ours(theirs).map_or(&theirs.name, |ours| &ours.name))).collect::<Vec<_>>().join(", ");
-        let own_key = table.key.iter().filter(|_| table.has_primary_key()).map(|at| self.source_of(*at).map(|theirs| theirs.number));
-        let retypes = self.bindings.iter().filter_map(|binding| Some(ColumnChange::Retype(binding.position, new_type(binding)?.1)));
-        let changes = Vec::from_iter(retypes.chain(key.iter().filter(|theirs| ours(theirs).is_none()).map(|theirs| addition(theirs))));
+        let key_list = key
+            .iter()
+            .map(|theirs| quoted(ours(theirs).map_or(&theirs.name, |ours| &ours.name)))
+            .collect::<Vec<_>>()
+            .join(", ");
+        let own_key = table
+            .key
+            .iter()
+            .filter(|_| table.has_primary_key())
+            .map(|at| self.source_of(*at).map(|theirs| theirs.number));
+        let retypes = self.bindings.iter().filter_map(|binding| {
+            Some(ColumnChange::Retype(binding.position, new_type(binding)?.1))
+        });
+        let changes = Vec::from_iter(retypes.chain(
+            key.iter().filter(|theirs| ours(theirs).is_none()).map(|theirs| addition(theirs)),
+        ));
         let mut actions = Vec::new();
         let mut obstacles = Vec::new();
-        if own_key.collect::<BTreeSet<_>>() != key.iter().map(|theirs| Some(theirs.number)).collect() {
-            actions.extend(table.has_primary_key().then(|| format!("DROP CONSTRAINT {}", quoted(&table.key_name()))));
-            actions.extend(key.iter().filter(|theirs| ours(theirs).is_none()).map(|theirs| add_column(theirs)));
+        if own_key.collect::<BTreeSet<_>>()
+            != key.iter().map(|theirs| Some(theirs.number)).collect()
+        {
+            actions.extend(
+                table
+                    .has_primary_key()
+                    .then(|| format!("DROP CONSTRAINT {}", quoted(&table.key_name()))),
+            );
+            actions.extend(
+                key.iter().filter(|theirs| ours(theirs).is_none()).map(|theirs| add_column(theirs)),
+            );
             actions.extend((!key.is_empty()).then(|| format!("ADD PRIMARY KEY ({key_list})")));
-            obstacles.push(format!("GROUP BY {key_list} HAVING count(*) > 1 OR num_nulls({key_list}) > 0"));
+            obstacles.push(format!(
+                "GROUP BY {key_list} HAVING count(*) > 1 OR num_nulls({key_list}) > 0"
+            ));
         } else if retyped.is_empty() {
             return None;
         }
         let plan = |retyped: &[(&ColumnDef, String)], converts: bool| {
             let alter = |(column, to): &(&ColumnDef, String)| {
-                let using = if converts { format!(" USING {}::{to}", quoted(&column.name)) } else { String::new() };
+                let using = if converts {
+                    format!(" USING {}::{to}", quoted(&column.name))
+                } else {
+                    String::new()
+                };
                 format!("ALTER COLUMN {} TYPE {to}{using}", quoted(&column.name))
             };
             migration(
@@ -298,22 +416,39 @@ impl TrackedSchema {
             )
         };
         let plain = plan(&retyped, false);
-        let Some(first_key) = key.first().and_then(|theirs| ours(theirs)) else { return Some(plain) };
+        let Some(first_key) = key.first().and_then(|theirs| ours(theirs)) else {
+            return Some(plain);
+        };
         if retyped.is_empty() {
             // USING makes a rewrite keep the rows.
-            let same =
-                if has_type(first_key, &key[0].sql_type) { key[0].sql_type.clone() } else { sql_types::sql_name(&first_key.data_type) };
+            let same = if has_type(first_key, &key[0].sql_type) {
+                key[0].sql_type.clone()
+            } else {
+                sql_types::sql_name(&first_key.data_type)
+            };
             retyped.push((first_key, same));
         }
         for (column, to) in &retyped {
             let name = quoted(&column.name);
             obstacles.push(match key.iter().any(|theirs| ours(theirs) == Some(column)) {
-                true => format!("WHERE {name}::{to}::{} IS DISTINCT FROM {name}", sql_types::sql_name(&column.data_type)),
+                true => format!(
+                    "WHERE {name}::{to}::{} IS DISTINCT FROM {name}",
+                    sql_types::sql_name(&column.data_type)
+                ),
                 false => format!("WHERE length({name}::{to}::text) < 0"),
             });
         }
-        let obstacles =
-            obstacles.iter().map(|rest| format!("SELECT 1 FROM {} {rest}", sql_name(table))).collect::<Vec<_>>().join(" UNION ALL ");
-        Some(TableMigration { conversion: Some(RowConversion { statement: plan(&retyped, true).statement, obstacles }), ..plain })
+        let obstacles = obstacles
+            .iter()
+            .map(|rest| format!("SELECT 1 FROM {} {rest}", sql_name(table)))
+            .collect::<Vec<_>>()
+            .join(" UNION ALL ");
+        Some(TableMigration {
+            conversion: Some(RowConversion {
+                statement: plan(&retyped, true).statement,
+                obstacles,
+            }),
+            ..plain
+        })
     }
 }

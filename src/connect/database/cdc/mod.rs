@@ -26,7 +26,10 @@ mod table;
 mod upstream;
 mod verify;
 
-pub use admin::{TableColumns, UpstreamAdmin, detach, import_statement, share_replication_identity, tear_down, with_generated_names};
+pub use admin::{
+    TableColumns, UpstreamAdmin, detach, import_statement, share_replication_identity, tear_down,
+    with_generated_names,
+};
 pub(crate) use admin::{set_up, validate, validate_table};
 pub use migration::{RowConversion, TableMigration};
 pub use verify::{RowDifference, StoredCopy, TableComparison, verify};
@@ -62,7 +65,8 @@ pub struct CdcContext {
 /// The engine operations that a CDC reader calls.
 pub trait CdcHost: SourceCheckpoints {
     /// Alters a table, unless it has changed. The statement completes even if the future is dropped.
-    fn migrate(&self, table: Arc<Relation>, migration: TableMigration) -> BoxFuture<'_, Result<()>>;
+    fn migrate(&self, table: Arc<Relation>, migration: TableMigration)
+    -> BoxFuture<'_, Result<()>>;
 
     /// Runs a statement to completion with the privileges of the source's owner.
     fn execute_as_owner(&self, statement: String) -> BoxFuture<'_, Result<()>>;
@@ -74,19 +78,34 @@ pub trait CdcHost: SourceCheckpoints {
     fn has_error_records(&self, table: ObjectId) -> BoxFuture<'_, Result<bool>>;
 
     /// Sets or clears entries in [`Catalog::faults`].
-    fn set_faults(&self, faults: Vec<(ObjectId, Option<RelationFault>)>) -> BoxFuture<'_, Result<()>>;
+    fn set_faults(
+        &self,
+        faults: Vec<(ObjectId, Option<RelationFault>)>,
+    ) -> BoxFuture<'_, Result<()>>;
 
     /// Sets or clears the source's entry in [`Catalog::incomplete`].
     fn set_incomplete(&self, is_incomplete: bool) -> BoxFuture<'_, Result<()>>;
 }
 
 /// Opens a source's reader. It enforces the rate limit itself, and keeps measuring lag while paused.
-pub(crate) fn open(spec: &ConnectorSpec, start: ReaderStart, rate_limit: Option<u64>) -> Result<Box<dyn SourceReader>> {
+pub(crate) fn open(
+    spec: &ConnectorSpec,
+    start: ReaderStart,
+    rate_limit: Option<u64>,
+) -> Result<Box<dyn SourceReader>> {
     let options = Arc::new(CdcSourceOptions::parse(spec)?);
-    let context = start.capture.ok_or_else(|| Error::internal("change data capture is opened without its context"))?;
+    let context = start
+        .capture
+        .ok_or_else(|| Error::internal("change data capture is opened without its context"))?;
     match options.product {
-        CdcProduct::Postgres => reader::open::<postgres::PostgresSource>(options, context, start.offsets, rate_limit),
-        CdcProduct::MySql => reader::open::<mysql::MySqlSource>(options, context, start.offsets, rate_limit),
-        CdcProduct::MongoDb(_) => reader::open::<mongodb::MongoSource>(options, context, start.offsets, rate_limit),
+        CdcProduct::Postgres => {
+            reader::open::<postgres::PostgresSource>(options, context, start.offsets, rate_limit)
+        }
+        CdcProduct::MySql => {
+            reader::open::<mysql::MySqlSource>(options, context, start.offsets, rate_limit)
+        }
+        CdcProduct::MongoDb(_) => {
+            reader::open::<mongodb::MongoSource>(options, context, start.offsets, rate_limit)
+        }
     }
 }

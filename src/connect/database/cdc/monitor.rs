@@ -41,7 +41,11 @@ pub(super) struct CdcMonitor<P> {
 }
 
 impl<P: LogPosition> CdcMonitor<P> {
-    pub fn start<D: CdcDatabase<Position = P>>(options: Arc<CdcSourceOptions>, source: ObjectId, position: Option<P>) -> Self {
+    pub fn start<D: CdcDatabase<Position = P>>(
+        options: Arc<CdcSourceOptions>,
+        source: ObjectId,
+        position: Option<P>,
+    ) -> Self {
         let shared = Arc::new(Mutex::new(MonitorState {
             position,
             tables: Vec::new(),
@@ -84,7 +88,11 @@ struct UpstreamPoller<P> {
 }
 
 impl<P: LogPosition> UpstreamPoller<P> {
-    async fn poll<D: CdcDatabase<Position = P>>(&mut self, options: &Arc<CdcSourceOptions>, database: &mut Option<D>) -> Result<()> {
+    async fn poll<D: CdcDatabase<Position = P>>(
+        &mut self,
+        options: &Arc<CdcSourceOptions>,
+        database: &mut Option<D>,
+    ) -> Result<()> {
         let database = match database {
             Some(connected) => connected,
             none => none.insert(D::connect(options).await?),
@@ -95,7 +103,8 @@ impl<P: LogPosition> UpstreamPoller<P> {
         self.sample(backlog.end);
         let tables = {
             let mut shared = self.shared.lock();
-            (shared.status.lag_bytes, shared.status.retained_bytes) = (backlog.bytes, backlog.retained_bytes);
+            (shared.status.lag_bytes, shared.status.retained_bytes) =
+                (backlog.bytes, backlog.retained_bytes);
             shared.tables.clone()
         };
         let began = clock::now();
@@ -106,7 +115,8 @@ impl<P: LogPosition> UpstreamPoller<P> {
                 let asked = clock::now();
                 match database.describe(&name, true, inherits).await {
                     Err(error) if error.sqlstate().0 == "55P03" => blocked += asked.elapsed(),
-                    found => definitions.push((id, TableDescription { version, offset: 0, found: found? })),
+                    found => definitions
+                        .push((id, TableDescription { version, offset: 0, found: found? })),
                 }
             }
             let offset = database.described_offset().await?;
@@ -129,13 +139,17 @@ impl<P: LogPosition> UpstreamPoller<P> {
         let mut shared = self.shared.lock();
         let reached = shared.position.as_ref().map_or(0, P::offset);
         let now = clock::now();
-        self.samples.push_back((end, if now > self.sampled_at + SAMPLE_LIFETIME { self.sampled_at } else { now }));
+        self.samples.push_back((
+            end,
+            if now > self.sampled_at + SAMPLE_LIFETIME { self.sampled_at } else { now },
+        ));
         self.sampled_at = now;
         self.samples.retain(|(end, _)| *end > reached);
         if self.samples.len() > MAX_SAMPLES {
             self.samples = self.samples.iter().copied().step_by(2).collect();
         }
-        shared.status.lag_seconds = self.samples.front().map_or(0.0, |(_, seen)| seen.elapsed().as_secs_f64());
+        shared.status.lag_seconds =
+            self.samples.front().map_or(0.0, |(_, seen)| seen.elapsed().as_secs_f64());
         // The lag is unknown until the database has answered once.
         if end != UNKNOWN_END || shared.status.measured_ms > 0 {
             shared.status.measured_ms = clock::unix_millis();
@@ -156,7 +170,11 @@ impl LagGauges {
     }
 
     fn show(&self, status: &CdcLogStatus) {
-        let values = [status.lag_bytes.unwrap_or(0) as f64, status.lag_seconds, status.retained_bytes.unwrap_or(0) as f64];
+        let values = [
+            status.lag_bytes.unwrap_or(0) as f64,
+            status.lag_seconds,
+            status.retained_bytes.unwrap_or(0) as f64,
+        ];
         self.0.iter().zip(values).for_each(|(gauge, value)| gauge.set(value));
     }
 }

@@ -6,7 +6,8 @@ use crate::database::mongodb::MongoAddress;
 use crate::options::{OptionReader, invalid};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::cdc::{
-    AUTO_SCHEMA_CHANGE, EVENTS, INCLUDE_TIMESTAMP, MONGODB_CDC, POSTGRES_CDC, REWRITE_CONVERTED, REWRITE_OF, SNAPSHOT_REQUEST, SOURCE_TABLE,
+    AUTO_SCHEMA_CHANGE, EVENTS, INCLUDE_TIMESTAMP, MONGODB_CDC, POSTGRES_CDC, REWRITE_CONVERTED,
+    REWRITE_OF, SNAPSHOT_REQUEST, SOURCE_TABLE,
 };
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 
@@ -51,17 +52,28 @@ impl AutoImport {
             return Ok(None);
         }
         let schema = options.required("auto.import.schema", "the schema at the source")?.to_owned();
-        Ok(Some(AutoImport { schema, into, except: except.unwrap_or_default().split(',').map(|name| name.trim().to_owned()).collect() }))
+        Ok(Some(AutoImport {
+            schema,
+            into,
+            except: except
+                .unwrap_or_default()
+                .split(',')
+                .map(|name| name.trim().to_owned())
+                .collect(),
+        }))
     }
 }
 
 impl CdcSourceOptions {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        if !matches!((spec.format.as_str(), spec.encode.as_str()), ("" | "plain" | "debezium", "" | "json"))
-            || !spec.encode_options.is_empty()
+        if !matches!(
+            (spec.format.as_str(), spec.encode.as_str()),
+            ("" | "plain" | "debezium", "" | "json")
+        ) || !spec.encode_options.is_empty()
         {
             let message = format!("connector \"{}\" reads the server's own format", spec.connector);
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint("Leave out FORMAT and ENCODE."));
+            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
+                .with_hint("Leave out FORMAT and ENCODE."));
         }
         if let Some(name) = spec.options.keys().find(|name| name.starts_with("debezium.")) {
             return Err(Error::unsupported(format!("option \"{name}\" is not supported: changes are read without Debezium"))
@@ -70,12 +82,23 @@ impl CdcSourceOptions {
         let mut options = OptionReader::new(&spec.options);
         let names = ["hostname", "username", "database.name"];
         let (product, login) = match spec.connector.as_str() {
-            MONGODB_CDC => MongoAddress::parse(&mut options).map(|(address, login)| (CdcProduct::MongoDb(address), login))?,
-            POSTGRES_CDC => (CdcProduct::Postgres, DatabaseLogin::parse(&mut options, DatabaseDialect::Postgres, names)?),
-            _ => (CdcProduct::MySql, DatabaseLogin::parse(&mut options, DatabaseDialect::MySql, names)?),
+            MONGODB_CDC => MongoAddress::parse(&mut options)
+                .map(|(address, login)| (CdcProduct::MongoDb(address), login))?,
+            POSTGRES_CDC => (
+                CdcProduct::Postgres,
+                DatabaseLogin::parse(&mut options, DatabaseDialect::Postgres, names)?,
+            ),
+            _ => (
+                CdcProduct::MySql,
+                DatabaseLogin::parse(&mut options, DatabaseDialect::MySql, names)?,
+            ),
         };
         if !options.flag("transactional", true)? {
-            return Err(invalid("transactional", "false", "'true': source transactions are always applied whole"));
+            return Err(invalid(
+                "transactional",
+                "false",
+                "'true': source transactions are always applied whole",
+            ));
         }
         let mut parsed = CdcSourceOptions {
             product,
@@ -93,15 +116,22 @@ impl CdcSourceOptions {
             parsed.slot = options.required(SLOT, "the name of the replication slot")?.to_owned();
             let is_allowed = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'_';
             if !(1..64).contains(&parsed.slot.len()) || !parsed.slot.bytes().all(is_allowed) {
-                return Err(invalid(SLOT, &parsed.slot, "up to 63 lower-case letters, digits and underscores"));
+                return Err(invalid(
+                    SLOT,
+                    &parsed.slot,
+                    "up to 63 lower-case letters, digits and underscores",
+                ));
             }
-            parsed.publication = options.required(PUBLICATION, "the name of the publication")?.to_owned();
+            parsed.publication =
+                options.required(PUBLICATION, "the name of the publication")?.to_owned();
             if !(1..64).contains(&parsed.publication.len()) {
                 return Err(invalid(PUBLICATION, &parsed.publication, "a name of up to 63 bytes"));
             }
             parsed.manages_publication = options.flag("publication.create.enable", true)?;
         } else if let CdcProduct::MySql = parsed.product {
-            parsed.server_id = options.parse::<std::num::NonZeroU32>(SERVER_ID, "a number from 1 to 4294967295")?.map_or(0, u32::from);
+            parsed.server_id = options
+                .parse::<std::num::NonZeroU32>(SERVER_ID, "a number from 1 to 4294967295")?
+                .map_or(0, u32::from);
         }
         options.finish(&format!("connector \"{}\"", spec.connector))?;
         Ok(parsed)
@@ -134,8 +164,10 @@ impl CdcTableOptions {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let mut options = OptionReader::new(&spec.options);
         if options.number("backfill.parallelism", 0, 1)? > 1 {
-            return Err(Error::unsupported("option \"backfill.parallelism\" above 1 is not supported")
-                .with_detail("A snapshot is read over one connection, in step with the log."));
+            return Err(Error::unsupported(
+                "option \"backfill.parallelism\" above 1 is not supported",
+            )
+            .with_detail("A snapshot is read over one connection, in step with the log."));
         }
         let has_events = options.flag(EVENTS, false)?;
         let parsed = CdcTableOptions {
@@ -148,7 +180,10 @@ impl CdcTableOptions {
             snapshot: options.flag("snapshot", !has_events)?,
             batch_size: options.number("snapshot.batch_size", 1, 1 << 17)? as usize,
             request: options.text(SNAPSHOT_REQUEST).unwrap_or_default().to_owned(),
-            changes_schema: options.text(AUTO_SCHEMA_CHANGE).map(|_| options.flag(AUTO_SCHEMA_CHANGE, false)).transpose()?,
+            changes_schema: options
+                .text(AUTO_SCHEMA_CHANGE)
+                .map(|_| options.flag(AUTO_SCHEMA_CHANGE, false))
+                .transpose()?,
         };
         options.finish("a captured table")?;
         Ok(parsed)
@@ -169,8 +204,13 @@ impl CdcTableOptions {
         match (parts.as_slice(), quote) {
             ([], None) => Ok(TableName { schema: source.schema.clone(), name: part }),
             ([schema], None) => Ok(TableName { schema: schema.clone(), name: part }),
-            _ => Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("\"{}\" is not the name of a table", self.name))
-                .with_hint("Write 'schema.table', with double quotes around a name that contains a dot.")),
+            _ => Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("\"{}\" is not the name of a table", self.name),
+            )
+            .with_hint(
+                "Write 'schema.table', with double quotes around a name that contains a dot.",
+            )),
         }
     }
 }

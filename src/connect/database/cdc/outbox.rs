@@ -34,7 +34,9 @@ pub(super) struct CdcOutbox {
 
 impl CdcOutbox {
     pub fn new(batches: mpsc::Sender<Result<SourceBatch>>, rate_limit: Option<u64>) -> Self {
-        let pace = rate_limit.filter(|limit| *limit > 0).map(|limit| RowRateLimiter::new(Some(limit as f64)));
+        let pace = rate_limit
+            .filter(|limit| *limit > 0)
+            .map(|limit| RowRateLimiter::new(Some(limit as f64)));
         CdcOutbox {
             batches,
             packets: CdcStreamBuilder::default(),
@@ -48,8 +50,17 @@ impl CdcOutbox {
     }
 
     /// Adds the records of a packet under another header.
-    pub async fn push_as(&mut self, envelope: CdcEnvelope, header: &[u8], packet: &CdcPacket) -> Result<()> {
-        self.push(envelope, &CdcPacket { bytes: [header, records(&packet.bytes)?].concat(), rows: packet.rows }).await
+    pub async fn push_as(
+        &mut self,
+        envelope: CdcEnvelope,
+        header: &[u8],
+        packet: &CdcPacket,
+    ) -> Result<()> {
+        self.push(
+            envelope,
+            &CdcPacket { bytes: [header, records(&packet.bytes)?].concat(), rows: packet.rows },
+        )
+        .await
     }
 
     /// Adds a packet. A full buffer is flushed first, as a batch that no barrier may follow.
@@ -95,10 +106,17 @@ impl CdcOutbox {
     }
 
     async fn send(&mut self, offsets: Offsets, ends: Offsets, is_open: bool) -> Result<()> {
-        let batch =
-            SourceBatch { ends, outage: self.outage.clone(), is_open, ..SourceBatch::new(self.packets.finish()?, Vec::new(), offsets) };
+        let batch = SourceBatch {
+            ends,
+            outage: self.outage.clone(),
+            is_open,
+            ..SourceBatch::new(self.packets.finish()?, Vec::new(), offsets)
+        };
         (self.bytes, self.is_open) = (0, is_open);
-        self.batches.send(Ok(batch)).await.map_err(|_| Error::cancelled("the source's shard has ended"))?;
+        self.batches
+            .send(Ok(batch))
+            .await
+            .map_err(|_| Error::cancelled("the source's shard has ended"))?;
         self.sent_at = clock::now();
         Ok(())
     }

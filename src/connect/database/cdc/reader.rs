@@ -3,7 +3,10 @@
 //! The state changes only together with the corresponding packets, so after any error the reader reconnects and resumes from it.
 
 use super::CdcContext;
-use super::contract::{CdcDatabase, CdcPacket, CdcTransaction, GAP, LogPosition, LogStart, ReplicationLog, UpstreamTable};
+use super::contract::{
+    CdcDatabase, CdcPacket, CdcTransaction, GAP, LogPosition, LogStart, ReplicationLog,
+    UpstreamTable,
+};
 use super::events::{CommitText, events};
 use super::faults::{LogGap, SnapshotCount};
 use super::following::{RunningMigration, TableImports};
@@ -68,7 +71,11 @@ struct CdcBatchReceiver {
 #[async_trait]
 impl SourceReader for CdcBatchReceiver {
     async fn next(&mut self, _max_rows: usize) -> Result<Option<SourceBatch>> {
-        self.batches.recv().await.unwrap_or_else(|| Err(Error::internal("change data capture ended"))).map(Some)
+        self.batches
+            .recv()
+            .await
+            .unwrap_or_else(|| Err(Error::internal("change data capture ended")))
+            .map(Some)
     }
 }
 
@@ -78,17 +85,27 @@ pub(super) fn state_note(table: ObjectId) -> String {
 }
 
 /// A stored entry, unless it is missing or empty.
-pub(super) fn stored<T: serde::de::DeserializeOwned>(offsets: &Offsets, name: &str) -> Result<Option<T>> {
+pub(super) fn stored<T: serde::de::DeserializeOwned>(
+    offsets: &Offsets,
+    name: &str,
+) -> Result<Option<T>> {
     let text = offsets.get(name).filter(|text| !text.is_empty());
-    text.map(|text| serde_json::from_str(text).map_err(|e| Error::corruption(format!("offset \"{name}\" cannot be read: {e}")))).transpose()
+    text.map(|text| {
+        serde_json::from_str(text)
+            .map_err(|e| Error::corruption(format!("offset \"{name}\" cannot be read: {e}")))
+    })
+    .transpose()
 }
 
 /// The stored position in the log.
 pub(super) fn stored_position<P: LogPosition>(offsets: &Offsets) -> Result<Option<P>> {
     let commit = offsets.get(COMMIT_NOTE).map_or("", String::as_str);
     // An earlier release moves the position without the note.
-    let parse =
-        |text: &String| Ok(text.parse::<P>()?.with_last_commit(commit.strip_suffix(&format!(" before {text}")).unwrap_or_default()));
+    let parse = |text: &String| {
+        Ok(text
+            .parse::<P>()?
+            .with_last_commit(commit.strip_suffix(&format!(" before {text}")).unwrap_or_default()))
+    };
     offsets.get(LOG_SPLIT).filter(|text| !text.is_empty()).map(parse).transpose()
 }
 
@@ -109,7 +126,8 @@ pub(super) fn open<D: CdcDatabase>(
     let mut imports = TableImports::default();
     imports.done = stored(&offsets, IMPORTS_NOTE)?.unwrap_or_default();
     let capture = CdcReader::<D> {
-        gap: stored::<LogGap>(&offsets, GAP_NOTE)?.filter(|gap| gap.address == (options.login.host.clone(), options.login.port)),
+        gap: stored::<LogGap>(&offsets, GAP_NOTE)?
+            .filter(|gap| gap.address == (options.login.host.clone(), options.login.port)),
         imports,
         replaces_slot: offsets.get(NEW_SLOT_NOTE).is_some_and(|note| !note.is_empty()),
         monitor: CdcMonitor::start::<D>(options.clone(), context.source, position.clone()),
@@ -188,7 +206,11 @@ impl<D: CdcDatabase> CdcReader<D> {
             if self.outbox.is_inside() || error.kind() == ErrorKind::Cancelled {
                 break error;
             }
-            wait = if began.elapsed() > MAX_BACKOFF { MIN_BACKOFF } else { (wait * 2).min(MAX_BACKOFF) };
+            wait = if began.elapsed() > MAX_BACKOFF {
+                MIN_BACKOFF
+            } else {
+                (wait * 2).min(MAX_BACKOFF)
+            };
             if let Err(error) = self.recover(error, wait).await {
                 break error;
             }
@@ -234,7 +256,11 @@ impl<D: CdcDatabase> CdcReader<D> {
     }
 
     /// Applies transactions and rows of a running scan until something else is due.
-    async fn stream(&mut self, log: &mut ReplicationLog<D::Position>, snapshots: &mut SnapshotReader<D>) -> Result<()> {
+    async fn stream(
+        &mut self,
+        log: &mut ReplicationLog<D::Position>,
+        snapshots: &mut SnapshotReader<D>,
+    ) -> Result<()> {
         let until = self.next_chunk_at(snapshots).map_or(self.tick_at, |at| at.min(self.tick_at));
         let mut catalog = self.context.catalog.clone();
         loop {
@@ -265,21 +291,32 @@ impl<D: CdcDatabase> CdcReader<D> {
 
     /// The definitions that are valid at the current position. Those of tables that follow the log take precedence.
     pub fn definitions(&self) -> Vec<UpstreamTable> {
-        let described = self.tables.values().filter(|table| table.is_described && !table.is_stale());
+        let described =
+            self.tables.values().filter(|table| table.is_described && !table.is_stale());
         let tables = described.chain(self.tables.values().filter(|table| table.state.follows));
-        let by_name: BTreeMap<_, _> = tables.filter_map(|table| Some((&table.name, table.state.schema.definition.as_ref()?))).collect();
+        let by_name: BTreeMap<_, _> = tables
+            .filter_map(|table| Some((&table.name, table.state.schema.definition.as_ref()?)))
+            .collect();
         by_name.into_values().cloned().collect()
     }
 
-    async fn open_log(&mut self, snapshots: &mut SnapshotReader<D>) -> Result<ReplicationLog<D::Position>> {
+    async fn open_log(
+        &mut self,
+        snapshots: &mut SnapshotReader<D>,
+    ) -> Result<ReplicationLog<D::Position>> {
         let start = match self.position.clone() {
             Some(position) => LogStart::At(position),
             None if self.replaces_slot => LogStart::NewSlot,
             None => LogStart::Anywhere,
         };
         self.decoded = self.definitions();
-        let opened = snapshots.database(&self.options).await?.open_log(start, self.decoded.clone(), self.context.spool_dir.clone()).await?;
-        (self.position, self.replaces_slot, self.must_reopen, self.outbox.outage) = (Some(opened.position), false, false, None);
+        let opened = snapshots
+            .database(&self.options)
+            .await?
+            .open_log(start, self.decoded.clone(), self.context.spool_dir.clone())
+            .await?;
+        (self.position, self.replaces_slot, self.must_reopen, self.outbox.outage) =
+            (Some(opened.position), false, false, None);
         self.flush(true).await?;
         Ok(opened.log)
     }
@@ -288,22 +325,32 @@ impl<D: CdcDatabase> CdcReader<D> {
     pub fn read_catalog(&mut self) -> Result<()> {
         let catalog = self.context.catalog.borrow_and_update().clone();
         // A table that is visible is attached to the source, and stays so after a crash.
-        for relation in catalog.cdc_tables(self.context.source).filter(|relation| catalog.is_visible(relation.id)) {
+        for relation in catalog
+            .cdc_tables(self.context.source)
+            .filter(|relation| catalog.is_visible(relation.id))
+        {
             let is_new = !self.tables.contains_key(&relation.id);
             if is_new {
                 self.add_table(relation)?;
             }
             let is_staged = catalog.staged.contains_key(&relation.id);
-            let mode =
-                SchemaMode { changes_schema: self.options.changes_schema, is_staged, is_positional: catalog.codec >= ONLINE_CHANGES };
-            if let Some(table) =
-                self.tables.get_mut(&relation.id).filter(|table| is_new || table.mode != mode || table.relation != *relation)
+            let mode = SchemaMode {
+                changes_schema: self.options.changes_schema,
+                is_staged,
+                is_positional: catalog.codec >= ONLINE_CHANGES,
+            };
+            if let Some(table) = self
+                .tables
+                .get_mut(&relation.id)
+                .filter(|table| is_new || table.mode != mode || table.relation != *relation)
             {
                 table.take_relation(relation, mode)?;
                 self.has_schema_changes = true;
             }
         }
-        for id in Vec::from_iter(self.tables.keys().copied().filter(|id| !catalog.relations.contains_key(id))) {
+        for id in Vec::from_iter(
+            self.tables.keys().copied().filter(|id| !catalog.relations.contains_key(id)),
+        ) {
             self.tables.remove(&id);
             self.targets.values_mut().for_each(|ids| ids.retain(|other| *other != id));
         }
@@ -316,7 +363,9 @@ impl<D: CdcDatabase> CdcReader<D> {
         let mut table = CdcTable::new(relation, &self.options, state)?;
         if let Some(old) = table.options.rewrite_of.filter(|_| is_new) {
             let running = self.tables.get(&old).map(|old| old.state.clone());
-            table.inherit(running.or(stored(&self.restored, &state_note(old))?).unwrap_or_default().schema);
+            table.inherit(
+                running.or(stored(&self.restored, &state_note(old))?).unwrap_or_default().schema,
+            );
         }
         self.restored.remove(&state_note(relation.id));
         self.tables.insert(relation.id, table);
@@ -336,8 +385,10 @@ impl<D: CdcDatabase> CdcReader<D> {
             }
         }
         // The position before a gap belongs to another history.
-        log.acknowledged
-            .send_replace(stored_position(&self.durable)?.filter(|durable| self.position.as_ref().is_some_and(|at| at.includes(durable))));
+        log.acknowledged.send_replace(
+            stored_position(&self.durable)?
+                .filter(|durable| self.position.as_ref().is_some_and(|at| at.includes(durable))),
+        );
         let shared = self.monitor.shared.clone();
         {
             let mut shared = shared.lock();
@@ -346,8 +397,13 @@ impl<D: CdcDatabase> CdcReader<D> {
                 self.tables.get_mut(&id).map(|table| table.description.get_or_insert(description));
             }
             self.take_descriptions();
-            let live = self.tables.iter().filter(|(_, table)| !table.is_stale() || table.state.may_recover);
-            shared.tables = live.map(|(id, table)| (*id, table.version, table.name.clone(), table.options.inherits)).collect();
+            let live = self
+                .tables
+                .iter()
+                .filter(|(_, table)| !table.is_stale() || table.state.may_recover);
+            shared.tables = live
+                .map(|(id, table)| (*id, table.version, table.name.clone(), table.options.inherits))
+                .collect();
             shared.status.import_error = self.import_tables(shared.schema_tables.clone());
         }
         self.check_upgraded_tables().await?;
@@ -361,10 +417,14 @@ impl<D: CdcDatabase> CdcReader<D> {
 
     /// Finishes snapshots that only need their sweep. The sweep reads the table as of a barrier, so one must follow the snapshot's rows.
     async fn sweep(&mut self, durable: &Offsets) -> Result<()> {
-        for (id, table) in self.tables.iter_mut().filter(|(_, table)| table.state.phase == SnapshotPhase::Sweeping) {
+        for (id, table) in
+            self.tables.iter_mut().filter(|(_, table)| table.state.phase == SnapshotPhase::Sweeping)
+        {
             let stored = stored::<SnapshotCount>(durable, &state_note(*id))?;
             if stored.is_some_and(|stored| stored.generation == table.state.generation) {
-                self.outbox.push(table.envelope(), &CdcPacket { bytes: Vec::new(), rows: 0 }).await?;
+                self.outbox
+                    .push(table.envelope(), &CdcPacket { bytes: Vec::new(), rows: 0 })
+                    .await?;
                 (table.state.phase, table.is_dirty) = (SnapshotPhase::Streaming, true);
             }
         }
@@ -375,9 +435,16 @@ impl<D: CdcDatabase> CdcReader<D> {
     /// Whether a transaction is applied over several epochs.
     pub fn is_large(&self, transaction: &CdcTransaction<LogStep<D>>) -> bool {
         let limit = self.context.transaction_bytes;
-        let is_followed = |name: &TableName| self.targets.get(name).is_some_and(|ids| ids.iter().any(|id| self.tables[id].state.follows));
+        let is_followed = |name: &TableName| {
+            self.targets
+                .get(name)
+                .is_some_and(|ids| ids.iter().any(|id| self.tables[id].state.follows))
+        };
         transaction.rows.bytes(|_| true) > limit && transaction.rows.bytes(is_followed) > limit
-            || self.partial.as_ref().is_some_and(|partial| partial.commit == transaction.step.to_string())
+            || self
+                .partial
+                .as_ref()
+                .is_some_and(|partial| partial.commit == transaction.step.to_string())
     }
 
     /// Applies the next transaction of the log.
@@ -420,7 +487,10 @@ impl<D: CdcDatabase> CdcReader<D> {
     /// Updates the tables' snapshot state for a transaction.
     fn note(&mut self, transaction: &CdcTransaction<LogStep<D>>) {
         for (name, invalidation) in &transaction.effects.invalidated {
-            self.tables.values_mut().filter(|table| table.name == *name).for_each(|table| table.invalidate(invalidation));
+            self.tables
+                .values_mut()
+                .filter(|table| table.name == *name)
+                .for_each(|table| table.invalidate(invalidation));
         }
         for (name, moved) in transaction.rows.tables() {
             for id in self.targets.get(name).into_iter().flatten() {
@@ -432,18 +502,32 @@ impl<D: CdcDatabase> CdcReader<D> {
         }
     }
 
-    async fn forward_packet(&mut self, TablePacket { layout, packet, truncates }: TablePacket, step: &LogStep<D>) -> Result<()> {
+    async fn forward_packet(
+        &mut self,
+        TablePacket { layout, packet, truncates }: TablePacket,
+        step: &LogStep<D>,
+    ) -> Result<()> {
         for id in self.targets.get(&layout.table).into_iter().flatten() {
-            let Some(table) = self.tables.get_mut(id).filter(|table| table.state.follows) else { continue };
+            let Some(table) = self.tables.get_mut(id).filter(|table| table.state.follows) else {
+                continue;
+            };
             let commit = || CommitText::new(D::Position::commit_of(step));
             let state = &mut table.state;
             match &state.schema.definition {
                 Some(definition) if table.options.has_events => {
-                    let events = events(&*definition.rows_of(&packet)?, &layout, definition, &commit(), &mut state.last_event)?;
+                    let events = events(
+                        &*definition.rows_of(&packet)?,
+                        &layout,
+                        definition,
+                        &commit(),
+                        &mut state.last_event,
+                    )?;
                     table.is_dirty = true;
                     self.outbox.push(table.envelope(), &events).await?;
                 }
-                Some(definition) if truncates && !definition.children.is_empty() => table.suspend("a TRUNCATE of a parent or child table"),
+                Some(definition) if truncates && !definition.children.is_empty() => {
+                    table.suspend("a TRUNCATE of a parent or child table")
+                }
                 _ => {
                     table.resolve(&layout);
                     if truncates && table.state.follows {
@@ -454,10 +538,27 @@ impl<D: CdcDatabase> CdcReader<D> {
                         table.version += 1;
                         table.is_dirty = true;
                     }
-                    let stamped = table.options.timestamp.as_ref().map(|_| table.header(numbers.iter().copied(), Some(&commit().time)));
+                    let stamped = table
+                        .options
+                        .timestamp
+                        .as_ref()
+                        .map(|_| table.header(numbers.iter().copied(), Some(&commit().time)));
                     let header = stamped.as_ref().unwrap_or(header);
-                    match table.state.schema.definition.as_ref().filter(|definition| definition.is_schemaless) {
-                        Some(paths) => self.outbox.push(table.envelope(), &documents::project(&packet, &paths.columns, header)?).await?,
+                    match table
+                        .state
+                        .schema
+                        .definition
+                        .as_ref()
+                        .filter(|definition| definition.is_schemaless)
+                    {
+                        Some(paths) => {
+                            self.outbox
+                                .push(
+                                    table.envelope(),
+                                    &documents::project(&packet, &paths.columns, header)?,
+                                )
+                                .await?
+                        }
                         None => self.outbox.push_as(table.envelope(), header, &packet).await?,
                     }
                 }
@@ -473,8 +574,12 @@ impl<D: CdcDatabase> CdcReader<D> {
         self.context.host.set_incomplete(true).await?;
         self.note(&transaction);
         let commit = transaction.step.to_string();
-        let mut skipped =
-            self.partial.as_ref().filter(|partial| partial.commit == commit).map(|partial| partial.packets.clone()).unwrap_or_default();
+        let mut skipped = self
+            .partial
+            .as_ref()
+            .filter(|partial| partial.commit == commit)
+            .map(|partial| partial.packets.clone())
+            .unwrap_or_default();
         self.partial = Some(PartialTransaction { commit, packets: skipped.clone() });
         let mut undurable_bytes = 0;
         for packet in transaction.rows.into_packets() {
@@ -530,27 +635,41 @@ impl<D: CdcDatabase> CdcReader<D> {
         let mut offsets = Offsets::new();
         for (id, table) in self.tables.iter_mut().filter(|(_, table)| table.is_dirty) {
             table.is_dirty = false;
-            offsets.extend([(state_note(*id), json(&table.state)), (table_split(*id), json(&table.status()))]);
+            offsets.extend([
+                (state_note(*id), json(&table.state)),
+                (table_split(*id), json(&table.status())),
+            ]);
         }
         offsets.retain(|name, value| self.sent.get(name) != Some(value));
         let now = clock::now();
-        if is_urgent || !offsets.is_empty() || self.outbox.deadline().is_some() || now >= self.progress_at {
+        if is_urgent
+            || !offsets.is_empty()
+            || self.outbox.deadline().is_some()
+            || now >= self.progress_at
+        {
             let own = [
                 (LOG_SPLIT, self.position.as_ref().map(ToString::to_string)),
-                (COMMIT_NOTE, self.position.as_ref().map(|position| format!("{} before {position}", position.last_commit()))),
+                (
+                    COMMIT_NOTE,
+                    self.position
+                        .as_ref()
+                        .map(|position| format!("{} before {position}", position.last_commit())),
+                ),
                 (PARTIAL_NOTE, self.partial.as_ref().map(json)),
                 (GAP_NOTE, self.gap.as_ref().map(json)),
                 (NEW_SLOT_NOTE, self.replaces_slot.then(|| json(&true))),
                 (IMPORTS_NOTE, Some(json(&self.imports.done))),
             ];
             let own = own.map(|(name, value)| (name.to_owned(), value.unwrap_or_default()));
-            offsets.extend(own.into_iter().filter(|(name, value)| self.sent.get(name) != Some(value)));
+            offsets
+                .extend(own.into_iter().filter(|(name, value)| self.sent.get(name) != Some(value)));
         }
         if !offsets.is_empty() {
             self.sent.extend(offsets.clone());
             self.progress_at = now + IDLE_PROGRESS;
         }
-        let stale = self.tables.values().filter(|table| self.gap.is_some() || table.is_stale()).count();
+        let stale =
+            self.tables.values().filter(|table| self.gap.is_some() || table.is_stale()).count();
         self.stale_tables.set(stale as f64);
         let status = {
             let mut shared = self.monitor.shared.lock();

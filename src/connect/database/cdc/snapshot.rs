@@ -8,7 +8,8 @@
 //! A table without a key is read in one snapshot. Its changes add and remove occurrences of rows, which commutes with the rest of the scan.
 
 use super::contract::{
-    CdcDatabase, CdcPacket, CdcTransaction, LogPosition, ReplicationLog, SnapshotPosition, SnapshotRows, SnapshotVisibility, UpstreamTable,
+    CdcDatabase, CdcPacket, CdcTransaction, LogPosition, ReplicationLog, SnapshotPosition,
+    SnapshotRows, SnapshotVisibility, UpstreamTable,
 };
 use super::options::CdcSourceOptions;
 use super::reader::{CdcReader, LogStep};
@@ -74,7 +75,10 @@ impl<D: CdcDatabase> SnapshotReader<D> {
         let Some(scan) = &mut self.scan else { return std::future::pending().await };
         match scan.packets.recv().await {
             Some(packet) => Ok(Some(packet)),
-            None => (&mut scan.task.0).await.map_err(|e| Error::internal(format!("a scan ended: {e}")))?.map(|()| None),
+            None => (&mut scan.task.0)
+                .await
+                .map_err(|e| Error::internal(format!("a scan ended: {e}")))?
+                .map(|()| None),
         }
     }
 }
@@ -108,7 +112,11 @@ impl<S: Clone> CdcTable<S> {
 
     /// The columns and partitions that its snapshot reads.
     fn snapshot_definition(&self) -> Result<UpstreamTable> {
-        let captured = self.state.schema.captured().ok_or_else(|| Error::internal("a table is copied without its definition"))?;
+        let captured = self
+            .state
+            .schema
+            .captured()
+            .ok_or_else(|| Error::internal("a table is copied without its definition"))?;
         Ok(UpstreamTable { selected_parts: self.state.partitions.clone(), ..captured })
     }
 
@@ -122,8 +130,11 @@ impl<S: Clone> CdcTable<S> {
 impl<D: CdcDatabase> CdcReader<D> {
     /// Picks tables round-robin. Tables without a key are scanned one at a time.
     fn next_table(&self, snapshots: &SnapshotReader<D>) -> Option<&CdcTable<LogStep<D>>> {
-        let waiting =
-            self.tables.values().filter(|table| table.is_copying() && !table.is_waiting() && (table.has_key() || snapshots.scan.is_none()));
+        let waiting = self.tables.values().filter(|table| {
+            table.is_copying()
+                && !table.is_waiting()
+                && (table.has_key() || snapshots.scan.is_none())
+        });
         waiting.min_by_key(|table| table.next_chunk_at)
     }
 
@@ -133,16 +144,27 @@ impl<D: CdcDatabase> CdcReader<D> {
     }
 
     /// The table whose next chunk can be read now.
-    pub(super) async fn prepare_copy(&mut self, snapshots: &mut SnapshotReader<D>) -> Result<Option<ObjectId>> {
+    pub(super) async fn prepare_copy(
+        &mut self,
+        snapshots: &mut SnapshotReader<D>,
+    ) -> Result<Option<ObjectId>> {
         snapshots.scan.take_if(|scan| self.scanned_table(scan).is_none());
-        let due = self.next_table(snapshots).filter(|table| table.next_chunk_at <= clock::now()).map(|table| table.relation.id);
+        let due = self
+            .next_table(snapshots)
+            .filter(|table| table.next_chunk_at <= clock::now())
+            .map(|table| table.relation.id);
         let Some(table) = due.and_then(|id| self.tables.get_mut(&id)) else { return Ok(None) };
         if !table.is_described {
-            table.next_chunk_at = clock::now() + SHORT_WAIT * u32::from(table.description.is_some());
+            table.next_chunk_at =
+                clock::now() + SHORT_WAIT * u32::from(table.description.is_some());
             let describing = async {
                 let database = snapshots.database(&self.options).await?;
                 let found = database.describe(&table.name, true, table.options.inherits).await?;
-                Ok(TableDescription { version: table.version, offset: database.described_offset().await?, found })
+                Ok(TableDescription {
+                    version: table.version,
+                    offset: database.described_offset().await?,
+                    found,
+                })
             };
             if table.description.is_none() {
                 match describing.await {
@@ -168,10 +190,16 @@ impl<D: CdcDatabase> CdcReader<D> {
         match asking.await {
             Ok(mut writers) => {
                 let is_waiting = table.writers.is_some();
-                writers.retain(|writer| table.writers.as_ref().is_none_or(|earlier| earlier.contains(writer)));
+                writers.retain(|writer| {
+                    table.writers.as_ref().is_none_or(|earlier| earlier.contains(writer))
+                });
                 let last_error = writers.first().filter(|_| is_waiting);
-                table.set_last_error(last_error.map(|writer| format!("waiting for a transaction that writes to the table ({writer})")));
-                table.next_chunk_at = clock::now() + SHORT_WAIT * if last_error.is_some() { 10 } else { u32::from(!writers.is_empty()) };
+                table.set_last_error(last_error.map(|writer| {
+                    format!("waiting for a transaction that writes to the table ({writer})")
+                }));
+                table.next_chunk_at = clock::now()
+                    + SHORT_WAIT
+                        * if last_error.is_some() { 10 } else { u32::from(!writers.is_empty()) };
                 table.writers = Some(writers);
             }
             Err(error) => {
@@ -202,8 +230,9 @@ impl<D: CdcDatabase> CdcReader<D> {
             Ok(chunk) => chunk,
             Err(error) => return self.abort_chunk(id, snapshots, held, Some(error)).await,
         };
-        let (visible, invisible): (Vec<_>, Vec<_>) =
-            held.into_iter().partition(|(visibility, _)| *visibility == SnapshotVisibility::Visible);
+        let (visible, invisible): (Vec<_>, Vec<_>) = held
+            .into_iter()
+            .partition(|(visibility, _)| *visibility == SnapshotVisibility::Visible);
         let version = self.tables[&id].version;
         for (_, transaction) in visible {
             self.forward(transaction).await?;
@@ -247,7 +276,10 @@ impl<D: CdcDatabase> CdcReader<D> {
         log: &mut ReplicationLog<D::Position>,
         held: &mut Vec<(SnapshotVisibility, CdcTransaction<LogStep<D>>)>,
     ) -> Result<bool> {
-        let (Some(table), Some(mut ahead)) = (self.tables.get_mut(&id), self.position.clone()) else { return Ok(false) };
+        let (Some(table), Some(mut ahead)) = (self.tables.get_mut(&id), self.position.clone())
+        else {
+            return Ok(false);
+        };
         table.applied.retain(|step| cut.sees(step) != SnapshotVisibility::Visible);
         if !table.applied.is_empty() || !cut.covers(&ahead) {
             return Ok(false);
@@ -266,7 +298,8 @@ impl<D: CdcDatabase> CdcReader<D> {
             let mut transaction = log.next().await?;
             ahead.advance(&transaction.step);
             // A transaction that is applied again must be followed by all later ones.
-            let visibility = if is_unknown { SnapshotVisibility::Unknown } else { cut.sees(&transaction.step) };
+            let visibility =
+                if is_unknown { SnapshotVisibility::Unknown } else { cut.sees(&transaction.step) };
             is_unknown = visibility == SnapshotVisibility::Unknown;
             if visibility == SnapshotVisibility::Visible && held.is_empty() {
                 self.apply(transaction).await?;
@@ -276,21 +309,33 @@ impl<D: CdcDatabase> CdcReader<D> {
                 continue;
             }
             let is_ambiguous = is_unknown && !has_key && transaction.touches(&name);
-            let bytes: usize = held.iter().map(|(_, held)| held.rows.bytes(|_| true)).sum::<usize>() + transaction.rows.bytes(|_| true);
-            let is_too_much = held.len() == MAX_HELD || bytes > self.context.transaction_bytes || self.is_large(&transaction);
-            let is_usable =
-                !is_ambiguous && !is_too_much && transaction.effects.is_empty() && transaction.rows.new_layouts().next().is_none();
+            let bytes: usize =
+                held.iter().map(|(_, held)| held.rows.bytes(|_| true)).sum::<usize>()
+                    + transaction.rows.bytes(|_| true);
+            let is_too_much = held.len() == MAX_HELD
+                || bytes > self.context.transaction_bytes
+                || self.is_large(&transaction);
+            let is_usable = !is_ambiguous
+                && !is_too_much
+                && transaction.effects.is_empty()
+                && transaction.rows.new_layouts().next().is_none();
             transaction.leave_queue();
             held.push((visibility, transaction));
             if !is_usable {
                 return Ok(false);
             }
         }
-        Ok(self.tables.get(&id).is_some_and(|table| table.version == version && table.is_copying() && !table.is_waiting()))
+        Ok(self.tables.get(&id).is_some_and(|table| {
+            table.version == version && table.is_copying() && !table.is_waiting()
+        }))
     }
 
     /// `None`: nothing is read here.
-    async fn read_chunk(&mut self, id: ObjectId, snapshots: &mut SnapshotReader<D>) -> Result<Option<SnapshotChunk>> {
+    async fn read_chunk(
+        &mut self,
+        id: ObjectId,
+        snapshots: &mut SnapshotReader<D>,
+    ) -> Result<Option<SnapshotChunk>> {
         let (table, database) = (&self.tables[&id], snapshots.database(&self.options).await?);
         let definition = &table.snapshot_definition()?;
         if !table.has_key() {
@@ -305,51 +350,81 @@ impl<D: CdcDatabase> CdcReader<D> {
         };
         if table.state.copies {
             let layout = Arc::new(PacketLayout::default());
-            let after = if let SnapshotPhase::Copying(after) = &table.state.phase { after.as_slice() } else { &[] };
+            let after = if let SnapshotPhase::Copying(after) = &table.state.phase {
+                after.as_slice()
+            } else {
+                &[]
+            };
             let paced = self.rate_limit.map_or(usize::MAX, |limit| (limit as usize / 4).max(1));
             let limit = table.chunk_rows.min(table.options.batch_size).min(paced);
             let take = |packet: CdcPacket| {
                 chunk.count += packet.rows;
                 chunk.rows.push_packet(&layout, packet)
             };
-            chunk.last_key = read(database, definition, SnapshotRows::After(after, limit), take).await?;
+            chunk.last_key =
+                read(database, definition, SnapshotRows::After(after, limit), take).await?;
             if chunk.count == 0 {
                 chunk.last_key = after.to_vec();
             }
             (chunk.is_last, chunk.rereads) = (chunk.count < limit, table.state.rereads.len());
             if chunk.rereads > 0 {
-                read(database, definition, SnapshotRows::Keys(&table.state.rereads), |packet| chunk.rows.push_packet(&layout, packet))
-                    .await?;
+                read(database, definition, SnapshotRows::Keys(&table.state.rereads), |packet| {
+                    chunk.rows.push_packet(&layout, packet)
+                })
+                .await?;
             }
         }
         database.end().await?;
         Ok(Some(chunk))
     }
 
-    async fn forward_chunk(&mut self, id: ObjectId, chunk: Option<SnapshotChunk>, snapshots: &mut SnapshotReader<D>) -> Result<()> {
-        let table = self.tables.get_mut(&id).ok_or_else(|| Error::internal("a table was removed during a snapshot chunk"))?;
+    async fn forward_chunk(
+        &mut self,
+        id: ObjectId,
+        chunk: Option<SnapshotChunk>,
+        snapshots: &mut SnapshotReader<D>,
+    ) -> Result<()> {
+        let table = self
+            .tables
+            .get_mut(&id)
+            .ok_or_else(|| Error::internal("a table was removed during a snapshot chunk"))?;
         let definition = table.snapshot_definition()?;
         let numbers = Vec::from_iter(definition.columns.iter().map(|column| column.number));
         let header = table.header(numbers.iter().copied(), None);
         if table.state.phase == SnapshotPhase::Pending {
             let state = &mut table.state;
-            (state.phase, state.follows, state.is_requested) = (SnapshotPhase::Copying(Vec::new()), true, false);
+            (state.phase, state.follows, state.is_requested) =
+                (SnapshotPhase::Copying(Vec::new()), true, false);
             if state.partitions.is_empty() {
                 state.generation += 1;
                 table.has_rejected = Some(false);
-                self.outbox.push(table.envelope(), &CdcPacket { bytes: header.clone(), rows: 0 }).await?;
+                self.outbox
+                    .push(table.envelope(), &CdcPacket { bytes: header.clone(), rows: 0 })
+                    .await?;
             }
         }
         (table.is_dirty, table.last_error, table.next_chunk_at) = (true, None, clock::now());
         let Some(chunk) = chunk else {
-            let mut database = snapshots.database.take().ok_or_else(|| Error::internal("a scan has no snapshot"))?;
+            let mut database = snapshots
+                .database
+                .take()
+                .ok_or_else(|| Error::internal("a scan has no snapshot"))?;
             let (sender, packets) = mpsc::channel(4);
-            let task = OwnedTask(spawn::source(async move { database.read(&definition, SnapshotRows::All, sender).await.map(drop) }));
-            snapshots.scan = Some(KeylessScan { table: id, generation: table.state.generation, numbers, packets, task });
+            let task = OwnedTask(spawn::source(async move {
+                database.read(&definition, SnapshotRows::All, sender).await.map(drop)
+            }));
+            snapshots.scan = Some(KeylessScan {
+                table: id,
+                generation: table.state.generation,
+                numbers,
+                packets,
+                task,
+            });
             return Ok(());
         };
         let bytes = chunk.rows.bytes(|_| true);
-        table.chunk_rows = (chunk.count * CHUNK_BYTES / bytes.max(1)).min(table.chunk_rows * 8).max(1);
+        table.chunk_rows =
+            (chunk.count * CHUNK_BYTES / bytes.max(1)).min(table.chunk_rows * 8).max(1);
         for packet in chunk.rows.into_packets() {
             self.outbox.push_as(table.envelope(), &header, &packet?.packet).await?;
         }
@@ -365,18 +440,27 @@ impl<D: CdcDatabase> CdcReader<D> {
     /// The table of a scan, unless that is outdated.
     fn scanned_table(&mut self, scan: &KeylessScan) -> Option<&mut CdcTable<LogStep<D>>> {
         let table = self.tables.get_mut(&scan.table)?;
-        (matches!(table.state.phase, SnapshotPhase::Copying(_)) && table.state.generation == scan.generation).then_some(table)
+        (matches!(table.state.phase, SnapshotPhase::Copying(_))
+            && table.state.generation == scan.generation)
+            .then_some(table)
     }
 
     /// Handles a result of [`SnapshotReader::scanned`]. Returns whether the scan has ended.
-    pub(super) async fn take_scanned(&mut self, packet: Result<Option<CdcPacket>>, snapshots: &mut SnapshotReader<D>) -> Result<bool> {
+    pub(super) async fn take_scanned(
+        &mut self,
+        packet: Result<Option<CdcPacket>>,
+        snapshots: &mut SnapshotReader<D>,
+    ) -> Result<bool> {
         let scan = snapshots.scan.take();
-        let Some(table) = scan.as_ref().and_then(|scan| self.scanned_table(scan)) else { return Ok(true) };
+        let Some(table) = scan.as_ref().and_then(|scan| self.scanned_table(scan)) else {
+            return Ok(true);
+        };
         match packet {
             Ok(Some(packet)) => {
                 (table.state.rows, table.is_dirty) = (table.state.rows + packet.rows as u64, true);
                 let envelope = table.envelope();
-                let header = table.header(scan.iter().flat_map(|scan| &scan.numbers).copied(), None);
+                let header =
+                    table.header(scan.iter().flat_map(|scan| &scan.numbers).copied(), None);
                 self.outbox.push_as(envelope, &header, &packet).await?;
                 self.end_transaction().await?;
                 snapshots.scan = scan;

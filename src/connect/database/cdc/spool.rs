@@ -50,7 +50,13 @@ pub(crate) struct LoggedColumn {
 
 impl PacketLayout {
     pub fn new(table: TableName, oid: Option<u32>, columns: Vec<LoggedColumn>) -> Arc<Self> {
-        Arc::new(PacketLayout { table, oid, header: header(columns.iter().map(|column| &column.name)), columns, ..PacketLayout::default() })
+        Arc::new(PacketLayout {
+            table,
+            oid,
+            header: header(columns.iter().map(|column| &column.name)),
+            columns,
+            ..PacketLayout::default()
+        })
     }
 }
 
@@ -103,8 +109,13 @@ struct SpillFile {
 
 impl SpillFile {
     fn new(dir: &Path) -> std::io::Result<Self> {
-        let key = ring::rand::generate::<[u8; 32]>(&SystemRandom::new()).and_then(|key| UnboundKey::new(&AES_256_GCM, &key.expose()));
-        Ok(SpillFile { file: tempfile::tempfile_in(dir)?, length: 0, key: LessSafeKey::new(key.map_err(|_| ErrorKind::Other)?) })
+        let key = ring::rand::generate::<[u8; 32]>(&SystemRandom::new())
+            .and_then(|key| UnboundKey::new(&AES_256_GCM, &key.expose()));
+        Ok(SpillFile {
+            file: tempfile::tempfile_in(dir)?,
+            length: 0,
+            key: LessSafeKey::new(key.map_err(|_| ErrorKind::Other)?),
+        })
     }
 
     fn nonce(offset: u64) -> Nonce {
@@ -115,31 +126,51 @@ impl SpillFile {
 
     fn write(&mut self, mut bytes: Vec<u8>) -> std::io::Result<PacketStorage> {
         let offset = self.length;
-        self.key.seal_in_place_append_tag(Self::nonce(offset), Aad::empty(), &mut bytes).map_err(|_| ErrorKind::InvalidInput)?;
+        self.key
+            .seal_in_place_append_tag(Self::nonce(offset), Aad::empty(), &mut bytes)
+            .map_err(|_| ErrorKind::InvalidInput)?;
         self.length += bytes.len() as u64;
-        self.file.write_all_at(&bytes, offset).map(|()| PacketStorage::File { offset, length: bytes.len() })
+        self.file
+            .write_all_at(&bytes, offset)
+            .map(|()| PacketStorage::File { offset, length: bytes.len() })
     }
 
     fn read(&self, offset: u64, length: usize) -> std::io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, offset)?;
-        let plain = self.key.open_in_place(Self::nonce(offset), Aad::empty(), &mut bytes).map_err(|_| ErrorKind::InvalidData)?.len();
+        let plain = self
+            .key
+            .open_in_place(Self::nonce(offset), Aad::empty(), &mut bytes)
+            .map_err(|_| ErrorKind::InvalidData)?
+            .len();
         bytes.truncate(plain);
         Ok(bytes)
     }
 }
 
 fn io_error(error: std::io::Error) -> Error {
-    Error::user(SqlState::IO_ERROR, format!("could not spill a large transaction to a temporary file: {error}"))
+    Error::user(
+        SqlState::IO_ERROR,
+        format!("could not spill a large transaction to a temporary file: {error}"),
+    )
 }
 
 impl PacketSpool {
     pub fn new(dir: Arc<PathBuf>) -> Self {
-        PacketSpool { dir, tables: Vec::new(), sealed: Vec::new(), earlier_layouts: Vec::new(), memory_bytes: 0, file: None }
+        PacketSpool {
+            dir,
+            tables: Vec::new(),
+            sealed: Vec::new(),
+            earlier_layouts: Vec::new(),
+            memory_bytes: 0,
+            file: None,
+        }
     }
 
     fn position(&mut self, layout: &Arc<PacketLayout>) -> Result<usize> {
-        let Some(at) = self.tables.iter().position(|rows| Arc::ptr_eq(&rows.layout, layout) || rows.layout.table == layout.table) else {
+        let Some(at) = self.tables.iter().position(|rows| {
+            Arc::ptr_eq(&rows.layout, layout) || rows.layout.table == layout.table
+        }) else {
             self.tables.push(TableRows {
                 layout: layout.clone(),
                 open: CdcPacket { bytes: Vec::new(), rows: 0 },
@@ -150,17 +181,27 @@ impl PacketSpool {
         };
         if !Arc::ptr_eq(&self.tables[at].layout, layout) {
             if self.tables[at].layout.header != layout.header
-                || !self.tables[at].layout.columns.iter().map(|of| of.json).eq(layout.columns.iter().map(|of| of.json))
+                || !self.tables[at]
+                    .layout
+                    .columns
+                    .iter()
+                    .map(|of| of.json)
+                    .eq(layout.columns.iter().map(|of| of.json))
             {
                 self.seal(at, false)?;
             }
-            self.earlier_layouts.push(std::mem::replace(&mut self.tables[at].layout, layout.clone()));
+            self.earlier_layouts
+                .push(std::mem::replace(&mut self.tables[at].layout, layout.clone()));
         }
         Ok(at)
     }
 
     /// Adds the records of one change.
-    pub fn push(&mut self, layout: &Arc<PacketLayout>, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
+    pub fn push(
+        &mut self,
+        layout: &Arc<PacketLayout>,
+        write: impl FnOnce(&mut Vec<u8>) -> Result<()>,
+    ) -> Result<()> {
         let at = self.position(layout)?;
         let open = &mut self.tables[at].open;
         let length = open.bytes.len();
@@ -185,12 +226,17 @@ impl PacketSpool {
     pub fn truncate(&mut self, layout: &Arc<PacketLayout>) -> Result<()> {
         let at = self.position(layout)?;
         self.seal(at, false)?;
-        self.tables[at].open = CdcPacket { bytes: [&layout.header[..], &[record::TRUNCATE]].concat(), rows: 1 };
+        self.tables[at].open =
+            CdcPacket { bytes: [&layout.header[..], &[record::TRUNCATE]].concat(), rows: 1 };
         self.seal(at, true)
     }
 
     /// Notes the new key of a row whose other values the log leaves out.
-    pub fn note_moved(&mut self, layout: &Arc<PacketLayout>, key: impl FnOnce() -> UpstreamKey) -> Result<()> {
+    pub fn note_moved(
+        &mut self,
+        layout: &Arc<PacketLayout>,
+        key: impl FnOnce() -> UpstreamKey,
+    ) -> Result<()> {
         let at = self.position(layout)?;
         let moved = &mut self.tables[at].moved;
         moved.extend((moved.len() <= MAX_MOVED_KEYS).then(key));
@@ -198,7 +244,10 @@ impl PacketSpool {
     }
 
     fn seal(&mut self, table: usize, truncates: bool) -> Result<()> {
-        let CdcPacket { bytes, rows } = std::mem::replace(&mut self.tables[table].open, CdcPacket { bytes: Vec::new(), rows: 0 });
+        let CdcPacket { bytes, rows } = std::mem::replace(
+            &mut self.tables[table].open,
+            CdcPacket { bytes: Vec::new(), rows: 0 },
+        );
         if rows == 0 {
             return Ok(());
         }
@@ -209,7 +258,12 @@ impl PacketSpool {
         } else {
             spawn::waiting(|| self.write(bytes)).map_err(io_error)?
         };
-        self.sealed.push(SealedPacket { layout: self.tables[table].layout.clone(), rows, truncates, stored });
+        self.sealed.push(SealedPacket {
+            layout: self.tables[table].layout.clone(),
+            rows,
+            truncates,
+            stored,
+        });
         Ok(())
     }
 
@@ -222,12 +276,19 @@ impl PacketSpool {
 
     /// The layouts that the reader has not checked yet.
     pub(super) fn new_layouts(&self) -> impl Iterator<Item = &Arc<PacketLayout>> {
-        self.earlier_layouts.iter().chain(self.tables.iter().map(|rows| &rows.layout)).filter(|layout| layout.checked.get().is_none())
+        self.earlier_layouts
+            .iter()
+            .chain(self.tables.iter().map(|rows| &rows.layout))
+            .filter(|layout| layout.checked.get().is_none())
     }
 
     /// The total size of the tables that `counts` selects.
     pub fn bytes(&self, counts: impl Fn(&TableName) -> bool) -> usize {
-        self.tables.iter().filter(|rows| counts(&rows.layout.table)).map(|rows| rows.sealed_bytes + rows.open.bytes.len()).sum()
+        self.tables
+            .iter()
+            .filter(|rows| counts(&rows.layout.table))
+            .map(|rows| rows.sealed_bytes + rows.open.bytes.len())
+            .sum()
     }
 
     /// The tables that have rows, with their moved keys.
@@ -238,16 +299,23 @@ impl PacketSpool {
     /// All packets; those of one table are in order.
     pub fn into_packets(self) -> impl Iterator<Item = Result<TablePacket>> + Send {
         let PacketSpool { tables, sealed, file, .. } = self;
-        let sealed = sealed.into_iter().map(move |SealedPacket { layout, rows, truncates, stored }| {
-            let bytes = match (stored, &file) {
-                (PacketStorage::Memory(bytes), _) => bytes,
-                (PacketStorage::File { offset, length }, Some(file)) => spawn::waiting(|| file.read(offset, length)).map_err(io_error)?,
-                (PacketStorage::File { .. }, None) => return Err(Error::internal("a spool has no file")),
-            };
-            Ok(TablePacket { layout, packet: CdcPacket { bytes, rows }, truncates })
-        });
+        let sealed =
+            sealed.into_iter().map(move |SealedPacket { layout, rows, truncates, stored }| {
+                let bytes = match (stored, &file) {
+                    (PacketStorage::Memory(bytes), _) => bytes,
+                    (PacketStorage::File { offset, length }, Some(file)) => {
+                        spawn::waiting(|| file.read(offset, length)).map_err(io_error)?
+                    }
+                    (PacketStorage::File { .. }, None) => {
+                        return Err(Error::internal("a spool has no file"));
+                    }
+                };
+                Ok(TablePacket { layout, packet: CdcPacket { bytes, rows }, truncates })
+            });
         let open = tables.into_iter().filter(|rows| rows.open.rows > 0);
-        sealed.chain(open.map(|rows| Ok(TablePacket { layout: rows.layout, packet: rows.open, truncates: false })))
+        sealed.chain(open.map(|rows| {
+            Ok(TablePacket { layout: rows.layout, packet: rows.open, truncates: false })
+        }))
     }
 }
 
@@ -257,9 +325,14 @@ mod tests {
 
     #[test]
     fn a_large_transaction_comes_back_from_its_file_in_order() {
-        let layout =
-            |name: &str| Arc::new(PacketLayout { table: TableName { schema: "s".into(), name: name.into() }, ..PacketLayout::default() });
-        let (layouts, mut spool) = ([layout("a"), layout("b")], PacketSpool::new(Arc::new(std::env::temp_dir())));
+        let layout = |name: &str| {
+            Arc::new(PacketLayout {
+                table: TableName { schema: "s".into(), name: name.into() },
+                ..PacketLayout::default()
+            })
+        };
+        let (layouts, mut spool) =
+            ([layout("a"), layout("b")], PacketSpool::new(Arc::new(std::env::temp_dir())));
         for n in 0..2_000_000_u32 {
             let write = |out: &mut Vec<u8>| {
                 out.extend(n.to_be_bytes());
@@ -268,7 +341,10 @@ mod tests {
             spool.push(&layouts[n as usize % 2], write).unwrap();
         }
         assert!(spool.file.is_some() && spool.memory_bytes <= MEMORY_BYTES);
-        let packets = spool.into_packets().map(Result::unwrap).filter(|packet| packet.layout.table.name == "b");
+        let packets = spool
+            .into_packets()
+            .map(Result::unwrap)
+            .filter(|packet| packet.layout.table.name == "b");
         let bytes: Vec<u8> = packets.flat_map(|packet| packet.packet.bytes).collect();
         assert!(bytes.into_iter().eq((1..2_000_000_u32).step_by(2).flat_map(u32::to_be_bytes)));
     }

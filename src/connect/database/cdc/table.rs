@@ -125,16 +125,34 @@ pub(super) struct TableDescription {
 impl CdcTableState {
     /// A table's stored state. That of an earlier release gets column numbers.
     pub fn load(offsets: &Offsets, table: &Relation) -> Result<Option<Self>> {
-        let Some(mut state) = stored::<Self>(offsets, &state_note(table.id))? else { return Ok(None) };
+        let Some(mut state) = stored::<Self>(offsets, &state_note(table.id))? else {
+            return Ok(None);
+        };
         let schema = &mut state.schema;
-        if let Some(definition) = schema.definition.as_mut().filter(|of| of.last_number == 0 && schema.bindings.is_empty()) {
-            definition.columns.iter_mut().zip(1..).for_each(|(column, number)| column.number = number);
+        if let Some(definition) = schema
+            .definition
+            .as_mut()
+            .filter(|of| of.last_number == 0 && schema.bindings.is_empty())
+        {
+            definition
+                .columns
+                .iter_mut()
+                .zip(1..)
+                .for_each(|(column, number)| column.number = number);
             state.is_unchecked = true;
             schema.bind(table);
-            schema.bindings.retain(|binding| state.columns.contains(&table.columns[binding.position].name));
+            schema
+                .bindings
+                .retain(|binding| state.columns.contains(&table.columns[binding.position].name));
             // That release did not follow changes of types in a table with `(*)`.
-            let is_discovered = CdcTableOptions::parse(&table.spec.clone().unwrap_or_default())?.changes_schema == Some(true);
-            for binding in schema.bindings.iter_mut().filter(|of| is_discovered && rounds(&table.columns[of.position], &of.sql_type)) {
+            let is_discovered = CdcTableOptions::parse(&table.spec.clone().unwrap_or_default())?
+                .changes_schema
+                == Some(true);
+            for binding in schema
+                .bindings
+                .iter_mut()
+                .filter(|of| is_discovered && rounds(&table.columns[of.position], &of.sql_type))
+            {
                 binding.sql_type.clear();
             }
         }
@@ -144,12 +162,19 @@ impl CdcTableState {
 
 impl<S> CdcTable<S> {
     /// A table as it was stored, or a new one. [`CdcTable::take_relation`] must follow.
-    pub fn new(relation: &Arc<Relation>, source: &CdcSourceOptions, stored: Option<CdcTableState>) -> Result<Self> {
+    pub fn new(
+        relation: &Arc<Relation>,
+        source: &CdcSourceOptions,
+        stored: Option<CdcTableState>,
+    ) -> Result<Self> {
         let options = CdcTableOptions::parse(&relation.spec.clone().unwrap_or_default())?;
         let mut table = CdcTable {
             relation: relation.clone(),
             name: options.table(source)?,
-            state: stored.unwrap_or_else(|| CdcTableState { copies: options.snapshot, ..CdcTableState::default() }),
+            state: stored.unwrap_or_else(|| CdcTableState {
+                copies: options.snapshot,
+                ..CdcTableState::default()
+            }),
             options,
             is_dirty: true,
             version: 0,
@@ -213,14 +238,21 @@ impl<S> CdcTable<S> {
         self.options = CdcTableOptions::parse(self.spec())?;
         if self.state.request != self.options.request {
             let state = &mut self.state;
-            (state.request, state.is_requested, state.copies) = (self.options.request.clone(), true, !self.options.has_events);
+            (state.request, state.is_requested, state.copies) =
+                (self.options.request.clone(), true, !self.options.has_events);
             (state.phase, state.note, self.refused) = (SnapshotPhase::Pending, None, None);
             self.restart();
         }
-        let columns: Vec<String> = self.spec().columns.iter().map(|column| column.name.clone()).collect();
-        let is_dropped = |binding: &ColumnBinding| relation.columns.get(binding.position).is_some_and(|column| column.hidden);
+        let columns: Vec<String> =
+            self.spec().columns.iter().map(|column| column.name.clone()).collect();
+        let is_dropped = |binding: &ColumnBinding| {
+            relation.columns.get(binding.position).is_some_and(|column| column.hidden)
+        };
         // Rows without a key are identified by all their values.
-        if !self.has_key() && (columns.len() != self.state.columns.len() || self.state.schema.bindings.iter().any(is_dropped)) {
+        if !self.has_key()
+            && (columns.len() != self.state.columns.len()
+                || self.state.schema.bindings.iter().any(is_dropped))
+        {
             self.suspend(SCHEMA_CHANGE);
         }
         self.state.columns = columns;
@@ -235,7 +267,8 @@ impl<S> CdcTable<S> {
             self.state.rereads.clear();
             self.state.partitions.clear();
             self.state.schema.blank.clear();
-            (self.is_dirty, self.is_described, self.writers, self.next_chunk_at) = (true, false, None, clock::now());
+            (self.is_dirty, self.is_described, self.writers, self.next_chunk_at) =
+                (true, false, None, clock::now());
             self.version += 1;
         }
     }
@@ -272,11 +305,21 @@ impl<S> CdcTable<S> {
     }
 
     pub fn make_stale(&mut self, reason: &Error) {
-        tracing::warn!(table = self.relation.name, error = crate::redact::for_log(reason), "a captured table is stale");
+        tracing::warn!(
+            table = self.relation.name,
+            error = crate::redact::for_log(reason),
+            "a captured table is stale"
+        );
         let reason = format!("{}.", with_hint(reason).trim_end_matches('.'));
-        let remedy = if reason.contains("RESNAPSHOT") { "" } else { " ALTER TABLE ... RESNAPSHOT copies it again." };
-        (self.state.phase, self.state.follows, self.state.is_requested) = (SnapshotPhase::Stale(format!("{reason}{remedy}")), false, false);
-        (self.is_dirty, self.last_error, self.migration, self.state.may_recover) = (true, None, None, false);
+        let remedy = if reason.contains("RESNAPSHOT") {
+            ""
+        } else {
+            " ALTER TABLE ... RESNAPSHOT copies it again."
+        };
+        (self.state.phase, self.state.follows, self.state.is_requested) =
+            (SnapshotPhase::Stale(format!("{reason}{remedy}")), false, false);
+        (self.is_dirty, self.last_error, self.migration, self.state.may_recover) =
+            (true, None, None, false);
     }
 
     /// Handles a log event that cannot be applied as row changes.
@@ -306,7 +349,8 @@ impl<S> CdcTable<S> {
         self.state.rereads.extend_from_slice(keys);
         self.is_dirty = true;
         let mut key = self.state.schema.definition.iter().flat_map(|definition| &definition.key);
-        if self.state.rereads.len() > MAX_MOVED_KEYS || key.any(|name| !keys[0].contains_key(name)) {
+        if self.state.rereads.len() > MAX_MOVED_KEYS || key.any(|name| !keys[0].contains_key(name))
+        {
             self.restart();
         }
     }
@@ -326,7 +370,11 @@ impl<S> CdcTable<S> {
     /// All rows of the snapshot are sent.
     pub fn finish_copy(&mut self) {
         let is_whole = std::mem::take(&mut self.state.partitions).is_empty() && self.state.copies;
-        self.state.phase = if self.state.generation > 1 && is_whole { SnapshotPhase::Sweeping } else { SnapshotPhase::Streaming };
+        self.state.phase = if self.state.generation > 1 && is_whole {
+            SnapshotPhase::Sweeping
+        } else {
+            SnapshotPhase::Streaming
+        };
         self.is_dirty = true;
     }
 
@@ -348,9 +396,16 @@ impl<S> CdcTable<S> {
     pub fn status(&self) -> CdcTableStatus {
         let definition = self.state.schema.definition.as_ref();
         let gone = self.missing_columns().next();
-        let gone = gone.map(|at| format!("column \"{}\" no longer exists at the source, and is NULL", self.relation.columns[at].name));
+        let gone = gone.map(|at| {
+            format!(
+                "column \"{}\" no longer exists at the source, and is NULL",
+                self.relation.columns[at].name
+            )
+        });
         let (phase, reason) = match &self.state.phase {
-            SnapshotPhase::Pending | SnapshotPhase::Copying(_) | SnapshotPhase::Sweeping => (CdcTablePhase::Snapshot, None),
+            SnapshotPhase::Pending | SnapshotPhase::Copying(_) | SnapshotPhase::Sweeping => {
+                (CdcTablePhase::Snapshot, None)
+            }
             SnapshotPhase::Streaming if self.migration.is_some() => (CdcTablePhase::Snapshot, None),
             SnapshotPhase::Streaming => (CdcTablePhase::Streaming, None),
             SnapshotPhase::Stale(reason) => (CdcTablePhase::Stale, Some(reason.clone())),
@@ -361,13 +416,18 @@ impl<S> CdcTable<S> {
             request: self.state.request.clone(),
             snapshot_rows: self.state.rows,
             estimated_rows: definition.and_then(|definition| definition.estimated_rows),
-            message: reason.or_else(|| self.last_error.clone()).or(gone).or_else(|| self.state.note.clone()),
+            message: reason
+                .or_else(|| self.last_error.clone())
+                .or(gone)
+                .or_else(|| self.state.note.clone()),
         }
     }
 
     /// The positions of the columns that no upstream column fills.
     pub fn missing_columns(&self) -> impl Iterator<Item = usize> {
         let schema = &self.state.schema;
-        captured_columns(&self.relation).map(|(at, _)| at).filter(|at| schema.definition.is_some() && schema.source_of(*at).is_none())
+        captured_columns(&self.relation)
+            .map(|(at, _)| at)
+            .filter(|at| schema.definition.is_some() && schema.source_of(*at).is_none())
     }
 }

@@ -39,15 +39,22 @@ impl SourceColumn {
     /// modifier, because the source may widen that at any moment.
     pub fn shown_type(&self) -> Option<eddyline_types::SqlType> {
         use eddyline_types::SqlType as S;
-        let modifier = self.source_type.split(['(', ')']).nth(1).and_then(|digits| digits.parse::<u32>().ok());
+        let modifier =
+            self.source_type.split(['(', ')']).nth(1).and_then(|digits| digits.parse::<u32>().ok());
         let precision = modifier.and_then(|digits| u8::try_from(digits).ok());
         match self.sql_type.trim_end_matches("[]") {
             _ if self.sql_type.ends_with("[]") != self.source_type.ends_with("[]") => None,
-            "text" if self.source_type.starts_with("character varying") => Some(S::Varchar(modifier)),
+            "text" if self.source_type.starts_with("character varying") => {
+                Some(S::Varchar(modifier))
+            }
             "interval" if self.source_type.starts_with("interval(") => Some(S::Interval(precision)),
             "interval" => {
-                let fields = self.source_type.strip_prefix("interval ")?.split(['(', '[']).next()?;
-                Some(S::QualifiedInterval(eddyline_types::sql_types::IntervalFields::named(fields)?, precision))
+                let fields =
+                    self.source_type.strip_prefix("interval ")?.split(['(', '[']).next()?;
+                Some(S::QualifiedInterval(
+                    eddyline_types::sql_types::IntervalFields::named(fields)?,
+                    precision,
+                ))
             }
             _ if precision.is_none() || !self.source_type.contains(" time zone") => None,
             "time" => Some(S::Time(precision)),
@@ -121,7 +128,11 @@ impl UpstreamTable {
 
     /// An exact match wins over a case-insensitive one.
     pub fn named(&self, name: &str) -> Option<&SourceColumn> {
-        eddyline_formats::changes::find_column(self.columns.iter().map(|column| column.name.as_str()), name).map(|at| &self.columns[at])
+        eddyline_formats::changes::find_column(
+            self.columns.iter().map(|column| column.name.as_str()),
+            name,
+        )
+        .map(|at| &self.columns[at])
     }
 
     pub fn key_numbers(&self) -> Vec<u32> {
@@ -136,7 +147,10 @@ impl UpstreamTable {
     /// A packet of the log as rows with named columns.
     pub fn rows_of<'a>(&self, packet: &'a CdcPacket) -> eddyline_types::Result<Cow<'a, CdcPacket>> {
         match self.is_schemaless {
-            true => documents::project(packet, &self.columns, &documents::named_header(&self.columns)).map(Cow::Owned),
+            true => {
+                documents::project(packet, &self.columns, &documents::named_header(&self.columns))
+                    .map(Cow::Owned)
+            }
             false => Ok(Cow::Borrowed(packet)),
         }
     }
@@ -150,8 +164,17 @@ impl UpstreamTable {
 
     /// Whether rows of the binary log are decoded in the same way with both.
     pub fn decodes_like(&self, other: &UpstreamTable) -> bool {
-        let format = |of: &SourceColumn| (of.name.clone(), of.type_id.clone(), of.sql_type.clone(), of.charset.clone(), of.labels.clone());
+        let format = |of: &SourceColumn| {
+            (
+                of.name.clone(),
+                of.type_id.clone(),
+                of.sql_type.clone(),
+                of.charset.clone(),
+                of.labels.clone(),
+            )
+        };
         (&self.name, self.has_hidden_columns) == (&other.name, other.has_hidden_columns)
-            && (self.is_schemaless || self.columns.iter().map(format).eq(other.columns.iter().map(format)))
+            && (self.is_schemaless
+                || self.columns.iter().map(format).eq(other.columns.iter().map(format)))
     }
 }

@@ -8,7 +8,10 @@
 
 use super::admin::source_options;
 use super::canonical::Notation;
-use super::contract::{CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, SnapshotRows, TransactionEffects, UpstreamTable};
+use super::contract::{
+    CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, SnapshotRows, TransactionEffects,
+    UpstreamTable,
+};
 use super::options::{CdcProduct, CdcSourceOptions, CdcTableOptions};
 use super::reader::{PARTIAL_NOTE, stored_position};
 use super::schema::{RowImpact, TrackedSchema, captured_columns};
@@ -72,15 +75,27 @@ pub struct TableComparison {
 
 /// Compares a table with its upstream table. `is_running` says whether the source is streaming.
 /// Fails with 40001 if the table is about to be snapshotted again.
-pub async fn verify(source: &ConnectorSpec, table: &Relation, copy: &mut dyn StoredCopy, is_running: bool) -> Result<TableComparison> {
+pub async fn verify(
+    source: &ConnectorSpec,
+    table: &Relation,
+    copy: &mut dyn StoredCopy,
+    is_running: bool,
+) -> Result<TableComparison> {
     if table.append_only {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "a table of change events has no counterpart to be verified against"));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            "a table of change events has no counterpart to be verified against",
+        ));
     }
     let options = source_options(source)?;
     match options.product {
-        CdcProduct::Postgres => compare::<postgres::PostgresSource>(&options, table, copy, is_running).await,
+        CdcProduct::Postgres => {
+            compare::<postgres::PostgresSource>(&options, table, copy, is_running).await
+        }
         CdcProduct::MySql => compare::<mysql::MySqlSource>(&options, table, copy, is_running).await,
-        CdcProduct::MongoDb(_) => compare::<mongodb::MongoSource>(&options, table, copy, is_running).await,
+        CdcProduct::MongoDb(_) => {
+            compare::<mongodb::MongoSource>(&options, table, copy, is_running).await
+        }
     }
 }
 
@@ -110,7 +125,12 @@ impl RowDigester {
         let compared = |(at, ours): (usize, &ColumnDef)| {
             let theirs = schema.source_of(at)?;
             let scanned = table.columns[..at].iter().filter(|column| !column.hidden).count();
-            Some(ComparedColumn { ours: ours.clone(), scanned, theirs: theirs.name.clone(), notation: Notation::of(ours, theirs) })
+            Some(ComparedColumn {
+                ours: ours.clone(),
+                scanned,
+                theirs: theirs.name.clone(),
+                notation: Notation::of(ours, theirs),
+            })
         };
         let columns = Vec::from_iter(captured_columns(table).filter_map(compared));
         let key = key
@@ -118,7 +138,11 @@ impl RowDigester {
             .map(|name| columns.iter().position(|column| column.theirs == *name))
             .collect::<Option<Vec<_>>>()
             .filter(|key| !key.is_empty());
-        RowDigester { has_key: key.is_some(), key: key.unwrap_or_else(|| (0..columns.len()).collect()), columns }
+        RowDigester {
+            has_key: key.is_some(),
+            key: key.unwrap_or_else(|| (0..columns.len()).collect()),
+            columns,
+        }
     }
 
     fn encode<'a>(values: impl Iterator<Item = &'a Option<Vec<u8>>>) -> Vec<u8> {
@@ -132,10 +156,17 @@ impl RowDigester {
     }
 
     fn copy_rows(&self, batch: &RecordBatch, mut visit: impl FnMut(TextValues)) {
-        let texts = Vec::from_iter(self.columns.iter().map(|column| TextColumn::new(batch.column(column.scanned).as_ref())));
+        let texts = Vec::from_iter(
+            self.columns
+                .iter()
+                .map(|column| TextColumn::new(batch.column(column.scanned).as_ref())),
+        );
         for row in 0..batch.num_rows() {
             let value = |(column, text): (&ComparedColumn, &TextColumn)| {
-                batch.column(column.scanned).is_valid(row).then(|| column.notation.normalize(text.text(row).as_bytes()).into_owned())
+                batch
+                    .column(column.scanned)
+                    .is_valid(row)
+                    .then(|| column.notation.normalize(text.text(row).as_bytes()).into_owned())
             };
             visit(self.columns.iter().zip(&texts).map(value).collect());
         }
@@ -143,14 +174,25 @@ impl RowDigester {
 
     fn source_rows(&self, packet: &CdcPacket, mut visit: impl FnMut(SourceRecord)) -> Result<()> {
         let names = next_value(&mut packet.bytes.as_slice())?.text().unwrap_or_default();
-        let position = |column: &ComparedColumn| names.split(|byte| *byte == 0).position(|name| name == column.theirs.as_bytes());
-        let positions = self.columns.iter().map(position).collect::<Option<Vec<_>>>().ok_or_else(changing)?;
+        let position = |column: &ComparedColumn| {
+            names.split(|byte| *byte == 0).position(|name| name == column.theirs.as_bytes())
+        };
+        let positions =
+            self.columns.iter().map(position).collect::<Option<Vec<_>>>().ok_or_else(changing)?;
         for_each_record(&packet.bytes, |kind, logged| {
-            let value = |(column, at): (&ComparedColumn, &usize)| Some(column.notation.normalize(logged.get(*at)?.text()?).into_owned());
-            let unchanged = (0..positions.len()).filter(|at| logged.get(positions[*at]) == Some(&CdcValue::Unchanged)).collect();
+            let value = |(column, at): (&ComparedColumn, &usize)| {
+                Some(column.notation.normalize(logged.get(*at)?.text()?).into_owned())
+            };
+            let unchanged = (0..positions.len())
+                .filter(|at| logged.get(positions[*at]) == Some(&CdcValue::Unchanged))
+                .collect();
             let raw = positions.iter().filter_map(|at| logged.get(*at)).copied().collect();
             visit(SourceRecord {
-                change: SourceChange { kind, values: self.columns.iter().zip(&positions).map(value).collect(), unchanged },
+                change: SourceChange {
+                    kind,
+                    values: self.columns.iter().zip(&positions).map(value).collect(),
+                    unchanged,
+                },
                 raw,
             });
         })
@@ -221,9 +263,17 @@ async fn compare<D: CdcDatabase>(
     let mut schema = CdcTableState::load(&copy.pin().await?, table)?.unwrap_or_default().schema;
     schema.observe(definition.clone());
     schema.bind(table);
-    let definition = schema.definition.clone().filter(|paths| paths.is_schemaless).unwrap_or(definition);
+    let definition =
+        schema.definition.clone().filter(|paths| paths.is_schemaless).unwrap_or(definition);
     let encoder = &RowDigester::new(table, &schema, &definition.key);
-    let mut sides = TableVerifier { database, definition, table, encoder, overlay: ChangeOverlay::default(), copy };
+    let mut sides = TableVerifier {
+        database,
+        definition,
+        table,
+        encoder,
+        overlay: ChangeOverlay::default(),
+        copy,
+    };
     let mut comparison = TableComparison::default();
     if is_running {
         comparison.position = Some(sides.align(&own).await?.to_string());
@@ -237,23 +287,35 @@ async fn compare<D: CdcDatabase>(
         sums[bucket(&key)] = sums[bucket(&key)].wrapping_add(row.digests);
     };
     sides.visit(&mut add).await?;
-    let differing: HashSet<usize> = (0..BUCKETS).filter(|at| sums[*at] != 0).take(MAX_DIFFERENCES + 1).collect();
+    let differing: HashSet<usize> =
+        (0..BUCKETS).filter(|at| sums[*at] != 0).take(MAX_DIFFERENCES + 1).collect();
     if !differing.is_empty() {
         let mut rows: BTreeMap<Vec<u8>, (RowTally, Option<String>)> = BTreeMap::new();
         let mut add = |key: Vec<u8>, row: RowTally, raw: &[CdcValue<'_>]| {
             if differing.contains(&bucket(&key)) {
                 let (all, rejection) = rows.entry(key).or_default();
-                *all =
-                    RowTally { digests: all.digests.wrapping_add(row.digests), source: all.source + row.source, copy: all.copy + row.copy };
+                *all = RowTally {
+                    digests: all.digests.wrapping_add(row.digests),
+                    source: all.source + row.source,
+                    copy: all.copy + row.copy,
+                };
                 *rejection = rejection.take().or_else(|| encoder.rejection(raw));
             }
         };
         sides.visit(&mut add).await?;
-        for (key, (tally, rejection)) in rows.into_iter().filter(|(_, (tally, _))| tally.digests != 0) {
+        for (key, (tally, rejection)) in
+            rows.into_iter().filter(|(_, (tally, _))| tally.digests != 0)
+        {
             let key = sides.show(&key)?;
             comparison.differences.push(match rejection {
-                Some(reason) => RowDifference { kind: "unreadable", key: format!("{key}: {reason}") },
-                None => RowDifference { kind: ["extra", "different", "missing"][((tally.source - tally.copy).signum() + 1) as usize], key },
+                Some(reason) => {
+                    RowDifference { kind: "unreadable", key: format!("{key}: {reason}") }
+                }
+                None => RowDifference {
+                    kind: ["extra", "different", "missing"]
+                        [((tally.source - tally.copy).signum() + 1) as usize],
+                    key,
+                },
             });
         }
     }
@@ -263,22 +325,33 @@ async fn compare<D: CdcDatabase>(
 }
 
 fn changing() -> Error {
-    Error::user(SqlState::SERIALIZATION_FAILURE, "the table was altered at the source, or is being copied")
+    Error::user(
+        SqlState::SERIALIZATION_FAILURE,
+        "the table was altered at the source, or is being copied",
+    )
 }
 
 fn try_again(reason: &str) -> Error {
-    Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("the table cannot be verified now: {reason}"))
-        .with_hint("See eddy_catalog.cdc_tables and eddy_catalog.cdc_sources, and try again.")
+    Error::user(
+        SqlState::NOT_IN_PREREQUISITE_STATE,
+        format!("the table cannot be verified now: {reason}"),
+    )
+    .with_hint("See eddy_catalog.cdc_tables and eddy_catalog.cdc_sources, and try again.")
 }
 
 impl<D: CdcDatabase> TableVerifier<'_, D> {
     /// Takes the snapshot, pins a later checkpoint of the copy, and collects the changes between them. Returns the copy's position.
     async fn align(&mut self, options: &CdcTableOptions) -> Result<D::Position> {
         'attempts: for _ in 0..ATTEMPTS {
-            let opening = self.database.open_log(LogStart::WithSnapshot, vec![self.definition.clone()], std::env::temp_dir());
+            let opening = self.database.open_log(
+                LogStart::WithSnapshot,
+                vec![self.definition.clone()],
+                std::env::temp_dir(),
+            );
             let OpenLog { mut log, mut position, uncertain_until } = opening.await?;
             self.overlay = ChangeOverlay::default();
-            let now = self.database.describe(&self.definition.name, false, options.inherits).await??;
+            let now =
+                self.database.describe(&self.definition.name, false, options.inherits).await??;
             if now.columns != self.definition.columns && !now.is_schemaless {
                 return Err(changing());
             }
@@ -302,7 +375,10 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
                     return Err(changing());
                 }
                 // Keyed changes are idempotent; changes without a key are not.
-                if goal.is_none() && !self.encoder.has_key && transaction.touches(&self.definition.name) {
+                if goal.is_none()
+                    && !self.encoder.has_key
+                    && transaction.touches(&self.definition.name)
+                {
                     continue 'attempts;
                 }
                 for packet in transaction.rows.into_packets() {
@@ -325,11 +401,22 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
             let offsets = self.copy.pin().await?;
             let is_whole = offsets.get(PARTIAL_NOTE).is_none_or(String::is_empty);
             let mut state = CdcTableState::load(&offsets, self.table)?.unwrap_or_default();
-            if let Some(position) = stored_position::<D::Position>(&offsets)?.filter(|at| is_whole && at.includes(snapshot)) {
-                let is_known = state.schema.definition.as_ref().is_some_and(|known| known.decodes_like(&self.definition));
-                let is_current =
-                    is_known && state.schema.observe(self.definition.clone()) == RowImpact::None && !state.schema.bind(self.table);
-                return if state.phase == SnapshotPhase::Streaming && is_current { Ok(position) } else { Err(changing()) };
+            if let Some(position) = stored_position::<D::Position>(&offsets)?
+                .filter(|at| is_whole && at.includes(snapshot))
+            {
+                let is_known = state
+                    .schema
+                    .definition
+                    .as_ref()
+                    .is_some_and(|known| known.decodes_like(&self.definition));
+                let is_current = is_known
+                    && state.schema.observe(self.definition.clone()) == RowImpact::None
+                    && !state.schema.bind(self.table);
+                return if state.phase == SnapshotPhase::Streaming && is_current {
+                    Ok(position)
+                } else {
+                    Err(changing())
+                };
             }
             if offsets != last {
                 (last, deadline) = (offsets, clock::now() + STALL_TIMEOUT);
@@ -342,7 +429,9 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
 
     fn collect(&mut self, packet: &CdcPacket) -> Result<()> {
         self.encoder.source_rows(packet, |SourceRecord { change, .. }| match change.kind {
-            record::TRUNCATE => self.overlay = ChangeOverlay { changes: Vec::new(), is_truncated: true },
+            record::TRUNCATE => {
+                self.overlay = ChangeOverlay { changes: Vec::new(), is_truncated: true }
+            }
             _ => self.overlay.changes.push(change),
         })
     }
@@ -351,19 +440,25 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
     async fn visit(&mut self, visit: &mut RowVisitor<'_>) -> Result<()> {
         let encoder = self.encoder;
         let mut add = |values: &TextValues, source: i64, copy: i64, raw: &[CdcValue<'_>]| {
-            let digests = xxh3_64(&RowDigester::encode(values.iter())).wrapping_mul((source - copy) as u64);
+            let digests =
+                xxh3_64(&RowDigester::encode(values.iter())).wrapping_mul((source - copy) as u64);
             visit(encoder.key_of(values), RowTally { digests, source, copy }, raw);
         };
         let changed = self.overlay.changes.iter().filter(|_| encoder.has_key);
-        let mut changed: HashMap<Vec<u8>, Option<TextValues>> = changed.map(|change| (encoder.key_of(&change.values), None)).collect();
+        let mut changed: HashMap<Vec<u8>, Option<TextValues>> =
+            changed.map(|change| (encoder.key_of(&change.values), None)).collect();
         let take = |packet: CdcPacket| {
-            encoder.source_rows(&packet, |SourceRecord { change, raw }| match changed.get_mut(&encoder.key_of(&change.values)) {
-                Some(row) => *row = Some(change.values),
-                None => add(&change.values, 1, 0, &raw),
+            encoder.source_rows(&packet, |SourceRecord { change, raw }| {
+                match changed.get_mut(&encoder.key_of(&change.values)) {
+                    Some(row) => *row = Some(change.values),
+                    None => add(&change.values, 1, 0, &raw),
+                }
             })
         };
         if !self.overlay.is_truncated {
-            let compared = self.definition.project(|theirs| encoder.columns.iter().any(|column| column.theirs == theirs.name));
+            let compared = self.definition.project(|theirs| {
+                encoder.columns.iter().any(|column| column.theirs == theirs.name)
+            });
             read(&mut self.database, &compared, SnapshotRows::All, take).await?;
         }
         let mut before = None;
@@ -378,7 +473,9 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
                 before = old;
             } else if !is_removal {
                 let new = row.insert(values.clone());
-                unchanged.iter().for_each(|at| new[*at] = old.as_ref().and_then(|old| old[*at].clone()));
+                unchanged
+                    .iter()
+                    .for_each(|at| new[*at] = old.as_ref().and_then(|old| old[*at].clone()));
             }
         }
         changed.values().flatten().for_each(|values| add(values, 1, 0, &[]));
@@ -392,10 +489,16 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
 
     /// A key as PostgreSQL's messages show it.
     fn show(&self, mut key: &[u8]) -> Result<String> {
-        let names: Vec<&str> = self.encoder.key.iter().map(|at| self.encoder.columns[*at].ours.name.as_str()).collect();
+        let names: Vec<&str> = self
+            .encoder
+            .key
+            .iter()
+            .map(|at| self.encoder.columns[*at].ours.name.as_str())
+            .collect();
         let mut values = Vec::new();
         while !key.is_empty() {
-            values.push(next_value(&mut key)?.text().map_or("null".into(), String::from_utf8_lossy));
+            values
+                .push(next_value(&mut key)?.text().map_or("null".into(), String::from_utf8_lossy));
         }
         Ok(format!("({})=({})", names.join(", "), values.join(", ")))
     }

@@ -8,7 +8,16 @@ use std::collections::BTreeMap;
 
 const URL: &str = "mongodb.url";
 /// Parameters about writes and connection pools, which do not apply to a source. Atlas puts some of them into every URL.
-const INAPPLICABLE: [&str; 8] = ["retrywrites", "w", "journal", "wtimeoutms", "retryreads", "maxpoolsize", "minpoolsize", "maxidletimems"];
+const INAPPLICABLE: [&str; 8] = [
+    "retrywrites",
+    "w",
+    "journal",
+    "wtimeoutms",
+    "retryreads",
+    "maxpoolsize",
+    "minpoolsize",
+    "maxidletimems",
+];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MongoMechanism {
@@ -33,31 +42,41 @@ pub(crate) struct MongoAddress {
 }
 
 pub(super) fn host_and_port(text: &str) -> Option<(String, u16)> {
-    let (host, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "27017"));
-    Some((Some(host.trim_matches(['[', ']']).to_lowercase()).filter(|host| !host.is_empty())?, port.parse().ok()?))
+    let (host, port) =
+        text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "27017"));
+    Some((
+        Some(host.trim_matches(['[', ']']).to_lowercase()).filter(|host| !host.is_empty())?,
+        port.parse().ok()?,
+    ))
 }
 
 /// By their names in lower case.
 pub(super) fn parameters(query: &str) -> BTreeMap<String, String> {
-    form_urlencoded::parse(query.as_bytes()).map(|(name, value)| (name.to_lowercase(), value.into_owned())).collect()
+    form_urlencoded::parse(query.as_bytes())
+        .map(|(name, value)| (name.to_lowercase(), value.into_owned()))
+        .collect()
 }
 
 impl MongoAddress {
     pub fn parse(options: &mut OptionReader<'_>) -> Result<(Self, DatabaseLogin)> {
-        let wanted =
-            "a URL such as 'mongodb://user:password@host:27017/database' or 'mongodb+srv://...', with the password percent-encoded";
+        let wanted = "a URL such as 'mongodb://user:password@host:27017/database' or 'mongodb+srv://...', with the password percent-encoded";
         let wrong = || invalid(URL, "...", wanted);
         let given = options.required(URL, wanted)?.trim();
-        let (scheme, rest) =
-            given.split_once("://").filter(|(scheme, _)| matches!(*scheme, "mongodb" | "mongodb+srv")).ok_or_else(wrong)?;
+        let (scheme, rest) = given
+            .split_once("://")
+            .filter(|(scheme, _)| matches!(*scheme, "mongodb" | "mongodb+srv"))
+            .ok_or_else(wrong)?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, path) =
-            Some(rest.split_once('/').unwrap_or((rest, ""))).filter(|(_, path)| !path.contains('@')).ok_or_else(wrong)?;
+        let (authority, path) = Some(rest.split_once('/').unwrap_or((rest, "")))
+            .filter(|(_, path)| !path.contains('@'))
+            .ok_or_else(wrong)?;
         let (credentials, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let has_srv = scheme.ends_with("srv");
         let mut given = parameters(query);
-        let mut flag = |name: &str| given.remove(name).map(|value| value.parse::<bool>().map_err(|_| wrong())).transpose();
+        let mut flag = |name: &str| {
+            given.remove(name).map(|value| value.parse::<bool>().map_err(|_| wrong())).transpose()
+        };
         let tls = match (
             flag("tls")?.or(flag("ssl")?).unwrap_or(has_srv),
             flag("tlsinsecure")?.or(flag("tlsallowinvalidcertificates")?),
@@ -86,10 +105,17 @@ impl MongoAddress {
                 Some("SCRAM-SHA-1") => Some(MongoMechanism::ScramSha1),
                 Some("SCRAM-SHA-256") => Some(MongoMechanism::ScramSha256),
                 Some("MONGODB-X509") => Some(MongoMechanism::X509),
-                Some(other) => return Err(Error::unsupported(format!("authMechanism {other} is not supported"))),
+                Some(other) => {
+                    return Err(Error::unsupported(format!(
+                        "authMechanism {other} is not supported"
+                    )));
+                }
             },
         };
-        given.retain(|name, value| !INAPPLICABLE.contains(&name.as_str()) && !(name == "readpreference" && value == "primary"));
+        given.retain(|name, value| {
+            !INAPPLICABLE.contains(&name.as_str())
+                && !(name == "readpreference" && value == "primary")
+        });
         if let Some(name) = given.keys().next() {
             return Err(if name.contains('@') {
                 wrong()
@@ -104,7 +130,9 @@ impl MongoAddress {
             host: address.hosts[0].0.clone(),
             port: address.hosts[0].1,
             user: options.text("username").map_or_else(|| percent_decoded(user), str::to_owned),
-            password: options.text("password").map_or_else(|| percent_decoded(password), str::to_owned),
+            password: options
+                .text("password")
+                .map_or_else(|| percent_decoded(password), str::to_owned),
             database: options
                 .text("database.name")
                 .or(address.default_database.as_deref().filter(|name| *name != "admin"))

@@ -23,7 +23,8 @@ const KEY_COPIES: i32 = 9;
 /// The stage that leaves out what would make an event too large for a reply. Such an event would end the stream each time it is read.
 fn size_limit() -> RawDocumentBuf {
     let bytes = rawdoc! { "$add": [{ "$bsonSize": "$fullDocument" }, { "$multiply": [KEY_COPIES, { "$bsonSize": "$documentKey" }] }] };
-    let document = rawdoc! { "$cond": [{ "$gt": [bytes, MAX_EVENT_BYTES] }, "$$REMOVE", "$fullDocument"] };
+    let document =
+        rawdoc! { "$cond": [{ "$gt": [bytes, MAX_EVENT_BYTES] }, "$$REMOVE", "$fullDocument"] };
     rawdoc! { "$set": { "updateDescription": "$$REMOVE", "fullDocument": document } }
 }
 
@@ -37,7 +38,9 @@ impl MongoClient {
         first_batch: i32,
     ) -> Result<RawDocumentBuf> {
         start.append(cstr!("allChangesForCluster"), database.is_empty());
-        let pipeline = RawArrayBuf::from_iter([rawdoc! { "$changeStream": start }].into_iter().chain(stages.iter().cloned()));
+        let pipeline = RawArrayBuf::from_iter(
+            [rawdoc! { "$changeStream": start }].into_iter().chain(stages.iter().cloned()),
+        );
         let command = rawdoc! { "aggregate": 1, "pipeline": pipeline, "cursor": { "batchSize": first_batch } };
         self.command(if database.is_empty() { "admin" } else { database }, command).await
     }
@@ -63,7 +66,9 @@ impl<'a> ChangeEventFields<'a> {
             match (name.as_str(), value) {
                 ("operationType", RawBsonRef::String(operation)) => fields.operation = operation,
                 ("clusterTime", RawBsonRef::Timestamp(time)) => fields.time = time.into(),
-                ("wallTime", RawBsonRef::DateTime(time)) => fields.wall_ms = time.timestamp_millis(),
+                ("wallTime", RawBsonRef::DateTime(time)) => {
+                    fields.wall_ms = time.timestamp_millis()
+                }
                 ("ns", _) => fields.names[0] = value.as_document(),
                 ("to", _) => fields.names[1] = value.as_document(),
                 ("documentKey", _) => fields.key = value.as_document(),
@@ -86,11 +91,25 @@ pub(super) struct ChangeStream {
 }
 
 impl ChangeStream {
-    pub async fn open(client: MongoClient, database: &str, tables: Vec<TableName>, start: ClusterTime) -> Result<Self> {
-        let layouts =
-            tables.into_iter().map(|table| (rawdoc! { "db": table.schema.as_str(), "coll": table.name.as_str() }, document_layout(table)));
-        let mut stream =
-            ChangeStream { client, database: database.to_owned(), layouts: layouts.collect(), start, reply: RawDocumentBuf::new() };
+    pub async fn open(
+        client: MongoClient,
+        database: &str,
+        tables: Vec<TableName>,
+        start: ClusterTime,
+    ) -> Result<Self> {
+        let layouts = tables.into_iter().map(|table| {
+            (
+                rawdoc! { "db": table.schema.as_str(), "coll": table.name.as_str() },
+                document_layout(table),
+            )
+        });
+        let mut stream = ChangeStream {
+            client,
+            database: database.to_owned(),
+            layouts: layouts.collect(),
+            start,
+            reply: RawDocumentBuf::new(),
+        };
         stream.watch(rawdoc! { "startAtOperationTime": start.timestamp() }).await.map(|()| stream)
     }
 
@@ -98,22 +117,35 @@ impl ChangeStream {
     async fn watch(&mut self, mut start: RawDocumentBuf) -> Result<()> {
         start.append(cstr!("fullDocument"), "whenAvailable");
         let names = RawArrayBuf::from_iter(self.layouts.iter().map(|(name, _)| name));
-        let filter =
-            rawdoc! { "$match": { "$or": [{ "ns": { "$in": names } }, { "operationType": { "$in": ["rename", "invalidate"] } }] } };
+        let filter = rawdoc! { "$match": { "$or": [{ "ns": { "$in": names } }, { "operationType": { "$in": ["rename", "invalidate"] } }] } };
         self.reply = self.client.watch(&self.database, start, &[filter, size_limit()], 1).await?;
         Ok(())
     }
 
-    fn take(&self, event: &ChangeEventFields<'_>, rows: &mut PacketSpool, effects: &mut TransactionEffects) -> Result<()> {
-        let is_named = |own: &RawDocumentBuf| event.names.iter().flatten().any(|name| name.as_bytes() == own.as_bytes());
+    fn take(
+        &self,
+        event: &ChangeEventFields<'_>,
+        rows: &mut PacketSpool,
+        effects: &mut TransactionEffects,
+    ) -> Result<()> {
+        let is_named = |own: &RawDocumentBuf| {
+            event.names.iter().flatten().any(|name| name.as_bytes() == own.as_bytes())
+        };
         for (_, layout) in self.layouts.iter().filter(|(own, _)| is_named(own)) {
             match (event.operation, event.document, event.key) {
-                ("insert", Some(document), _) => rows.push(layout, |out| push_document(out, record::PUT, document))?,
-                ("update" | "replace", Some(document), _) => rows.push(layout, |out| push_document(out, record::UPDATE, document))?,
-                ("delete", _, Some(key)) => rows.push(layout, |out| push_document(out, record::DELETE, key))?,
-                ("insert" | "update" | "replace", None, _) => {
-                    effects.invalidate(&layout.table, "a change whose post-image is missing, expired or too large")
+                ("insert", Some(document), _) => {
+                    rows.push(layout, |out| push_document(out, record::PUT, document))?
                 }
+                ("update" | "replace", Some(document), _) => {
+                    rows.push(layout, |out| push_document(out, record::UPDATE, document))?
+                }
+                ("delete", _, Some(key)) => {
+                    rows.push(layout, |out| push_document(out, record::DELETE, key))?
+                }
+                ("insert" | "update" | "replace", None, _) => effects.invalidate(
+                    &layout.table,
+                    "a change whose post-image is missing, expired or too large",
+                ),
                 _ => effects.invalidate(&layout.table, "the collection was dropped or renamed"),
             }
         }
@@ -128,25 +160,42 @@ impl ChangeStream {
             for event in batch(&self.reply)? {
                 let event = ChangeEventFields::parse(event?)?;
                 is_empty = false;
-                if let Some((step, rows, effects)) = open.take_if(|(step, ..)| step.time != event.time) {
+                if let Some((step, rows, effects)) =
+                    open.take_if(|(step, ..)| step.time != event.time)
+                {
                     sender.send(step, rows, effects).await?;
                 }
                 if event.time > self.start {
                     let step = OplogStep { time: event.time, commit_ms: Some(event.wall_ms) };
-                    let (_, rows, effects) = open.get_or_insert_with(|| (step, sender.spool(), TransactionEffects::default()));
+                    let (_, rows, effects) = open.get_or_insert_with(|| {
+                        (step, sender.spool(), TransactionEffects::default())
+                    });
                     self.take(&event, rows, effects)?;
                 }
             }
-            let token =
-                self.reply.get_document("cursor").and_then(|cursor| cursor.get_document("postBatchResumeToken")).map_err(malformed)?;
+            let token = self
+                .reply
+                .get_document("cursor")
+                .and_then(|cursor| cursor.get_document("postBatchResumeToken"))
+                .map_err(malformed)?;
             let scanned = token.get_str("_data").ok().and_then(ClusterTime::of_token);
-            let scanned = scanned.ok_or_else(|| Error::user(SqlState("08P01"), "the server's resume tokens have an unknown format"))?;
-            if let Some((step, rows, effects)) = open.take_if(|(step, ..)| is_empty || step.time < scanned) {
+            let scanned = scanned.ok_or_else(|| {
+                Error::user(SqlState("08P01"), "the server's resume tokens have an unknown format")
+            })?;
+            if let Some((step, rows, effects)) =
+                open.take_if(|(step, ..)| is_empty || step.time < scanned)
+            {
                 sender.send(step, rows, effects).await?;
             }
             // Progress without events keeps a quiet source inside the oplog.
             if is_empty && std::mem::replace(&mut reported, scanned) < scanned {
-                sender.send(OplogStep { time: scanned, commit_ms: None }, sender.spool(), TransactionEffects::default()).await?;
+                sender
+                    .send(
+                        OplogStep { time: scanned, commit_ms: None },
+                        sender.spool(),
+                        TransactionEffects::default(),
+                    )
+                    .await?;
             }
             match self.client.more(&self.reply, Some(if is_empty { WAIT_MS } else { 1 })).await? {
                 Some(reply) => self.reply = reply,

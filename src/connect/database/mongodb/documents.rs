@@ -45,7 +45,12 @@ pub(crate) fn path_column(position: usize, ours: &ColumnDef, is_key: bool) -> So
         SqlType::Array(element) if *element == SqlType::Bytea => BYTES_ARRAY,
         SqlType::Array(_) => ARRAY,
         SqlType::Bytea => BYTES,
-        SqlType::SmallInt | SqlType::Integer | SqlType::BigInt | SqlType::Real | SqlType::Double | SqlType::Numeric(_) => NUMBER,
+        SqlType::SmallInt
+        | SqlType::Integer
+        | SqlType::BigInt
+        | SqlType::Real
+        | SqlType::Double
+        | SqlType::Numeric(_) => NUMBER,
         _ => SCALAR,
     };
     let name = if is_key { ID } else { &ours.name };
@@ -61,29 +66,45 @@ pub(crate) fn path_column(position: usize, ours: &ColumnDef, is_key: bool) -> So
 /// Refuses a table that documents cannot fill.
 pub(crate) fn check_columns(table: &eddyline_protocol::ConnectorSpec) -> Result<()> {
     if !matches!(table.key[..], [key] if table.columns[key].name == ID) {
-        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "the key of a collection is (_id)")
-            .with_hint("Create the table with _id JSONB PRIMARY KEY, or with (*)."));
+        return Err(Error::user(
+            SqlState::INVALID_TABLE_DEFINITION,
+            "the key of a collection is (_id)",
+        )
+        .with_hint("Create the table with _id JSONB PRIMARY KEY, or with (*)."));
     }
     match table.columns[table.key[0]].sql_type() {
         SqlType::Jsonb | SqlType::Text | SqlType::Varchar(_) | SqlType::Uuid | SqlType::Bytea => {}
         SqlType::SmallInt | SqlType::Integer | SqlType::BigInt | SqlType::Numeric(None) => {}
         SqlType::Timestamp(None | Some(3..)) | SqlType::Timestamptz(None | Some(3..)) => {}
         other => {
-            return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("type {other} could merge the keys of a collection"))
-                .with_hint("Give _id the type JSONB, TEXT, BIGINT, NUMERIC, UUID or TIMESTAMPTZ."));
+            return Err(Error::user(
+                SqlState::INVALID_TABLE_DEFINITION,
+                format!("type {other} could merge the keys of a collection"),
+            )
+            .with_hint("Give _id the type JSONB, TEXT, BIGINT, NUMERIC, UUID or TIMESTAMPTZ."));
         }
     }
     let element = |of: SqlType| if let SqlType::Array(element) = of { *element } else { of };
-    match table.columns.iter().find(|column| matches!(element(column.sql_type()), SqlType::Composite(..) | SqlType::Map(_))) {
-        Some(column) => Err(Error::unsupported(format!("column \"{}\" of a captured collection cannot be a struct or a map", column.name))
-            .with_hint("Use JSONB, or a column such as \"address.city\" for each field.")),
+    match table.columns.iter().find(|column| {
+        matches!(element(column.sql_type()), SqlType::Composite(..) | SqlType::Map(_))
+    }) {
+        Some(column) => Err(Error::unsupported(format!(
+            "column \"{}\" of a captured collection cannot be a struct or a map",
+            column.name
+        ))
+        .with_hint("Use JSONB, or a column such as \"address.city\" for each field.")),
         None => Ok(()),
     }
 }
 
 /// Its records have one value, the document. Its columns describe them after a projection to the [`default_columns`].
 pub(super) fn document_layout(table: TableName) -> Arc<PacketLayout> {
-    let logged = |name: &str| LoggedColumn { name: name.into(), type_id: JSON.into(), is_identity: name == ID, json: ImageKind::Verbatim };
+    let logged = |name: &str| LoggedColumn {
+        name: name.into(),
+        type_id: JSON.into(),
+        is_identity: name == ID,
+        json: ImageKind::Verbatim,
+    };
     Arc::new(PacketLayout {
         table,
         header: header([""]),
@@ -126,14 +147,28 @@ fn at_path<'a>(document: &'a RawDocument, path: &str) -> ValueResult<'a> {
 }
 
 fn is_number(value: RawBsonRef<'_>) -> bool {
-    matches!(value, RawBsonRef::Int32(_) | RawBsonRef::Int64(_) | RawBsonRef::Double(_) | RawBsonRef::Decimal128(_))
+    matches!(
+        value,
+        RawBsonRef::Int32(_)
+            | RawBsonRef::Int64(_)
+            | RawBsonRef::Double(_)
+            | RawBsonRef::Decimal128(_)
+    )
 }
 
 /// Returns `false` for NULL.
-fn write_value(out: &mut Vec<u8>, document: &RawDocument, column: &SourceColumn) -> bson::error::Result<bool> {
+fn write_value(
+    out: &mut Vec<u8>,
+    document: &RawDocument,
+    column: &SourceColumn,
+) -> bson::error::Result<bool> {
     let kind = column.type_id.as_str();
     let is_key = column.name == ID;
-    let value = if kind == JSON && column.name == PAYLOAD { Some(document.into()) } else { at_path(document, &column.name)? };
+    let value = if kind == JSON && column.name == PAYLOAD {
+        Some(document.into())
+    } else {
+        at_path(document, &column.name)?
+    };
     match (value, kind) {
         (Some(value), JSON) => write_json(out, value, is_key, 0)?,
         (None | Some(RawBsonRef::Null | RawBsonRef::Undefined), _) => return Ok(false),
@@ -152,7 +187,12 @@ fn write_value(out: &mut Vec<u8>, document: &RawDocument, column: &SourceColumn)
 }
 
 /// Appends the record of a document.
-pub(super) fn push_row(out: &mut Vec<u8>, kind: u8, document: &RawDocument, columns: &[SourceColumn]) {
+pub(super) fn push_row(
+    out: &mut Vec<u8>,
+    kind: u8,
+    document: &RawDocument,
+    columns: &[SourceColumn],
+) {
     out.push(kind);
     for column in columns {
         push_value(out, None);
@@ -170,7 +210,11 @@ pub(super) fn push_row(out: &mut Vec<u8>, kind: u8, document: &RawDocument, colu
 }
 
 /// The rows for a packet of the log, under a header.
-pub(crate) fn project(packet: &CdcPacket, columns: &[SourceColumn], header: &[u8]) -> Result<CdcPacket> {
+pub(crate) fn project(
+    packet: &CdcPacket,
+    columns: &[SourceColumn],
+    header: &[u8],
+) -> Result<CdcPacket> {
     let mut bytes = Vec::with_capacity(header.len() + packet.bytes.len() * 3 / 2);
     bytes.extend_from_slice(header);
     let mut rest = records(&packet.bytes)?;
@@ -178,7 +222,8 @@ pub(crate) fn project(packet: &CdcPacket, columns: &[SourceColumn], header: &[u8
         push_row(
             &mut bytes,
             *kind,
-            RawDocument::from_bytes(next_value(&mut rest)?.text().unwrap_or_default()).map_err(malformed)?,
+            RawDocument::from_bytes(next_value(&mut rest)?.text().unwrap_or_default())
+                .map_err(malformed)?,
             columns,
         );
     }

@@ -16,8 +16,8 @@ pub(super) use address::MongoAddress;
 
 use super::TableName;
 use super::cdc::contract::{
-    CdcAdmin, CdcDatabase, CdcPacket, GAP, LogStart, OpenLog, ReplicationLag, ReplicationLog, SnapshotRows, UpstreamCatalog, UpstreamTable,
-    diverged, not_ready,
+    CdcAdmin, CdcDatabase, CdcPacket, GAP, LogStart, OpenLog, ReplicationLag, ReplicationLog,
+    SnapshotRows, UpstreamCatalog, UpstreamTable, diverged, not_ready,
 };
 use super::cdc::options::{CdcProduct, CdcSourceOptions};
 use super::cdc::spool::PACKET_BYTES;
@@ -43,14 +43,19 @@ pub(crate) struct MongoSource {
 }
 
 fn has_post_images(collection: &RawDocument) -> bool {
-    collection.get_document("options").and_then(|of| of.get_document("changeStreamPreAndPostImages")?.get_bool("enabled")).unwrap_or(false)
+    collection
+        .get_document("options")
+        .and_then(|of| of.get_document("changeStreamPreAndPostImages")?.get_bool("enabled"))
+        .unwrap_or(false)
 }
 
 fn lacks_post_images(table: &TableName) -> Error {
     let name = serde_json::Value::from(table.name.as_str());
     not_ready(
         format!("collection {table} does not record post-images"),
-        format!("Run db.runCommand({{collMod: {name}, changeStreamPreAndPostImages: {{enabled: true}}}}) at the source."),
+        format!(
+            "Run db.runCommand({{collMod: {name}, changeStreamPreAndPostImages: {{enabled: true}}}}) at the source."
+        ),
     )
 }
 
@@ -64,38 +69,47 @@ impl MongoSource {
     async fn last_writes(&mut self) -> Result<[ClusterTime; 2]> {
         let hello = self.client.command("admin", rawdoc! { "hello": 1 }).await?;
         let time = |name: &str| {
-            hello.get_document("lastWrite").and_then(|last| last.get_document(name)?.get_timestamp("ts")).ok().map(ClusterTime::from)
+            hello
+                .get_document("lastWrite")
+                .and_then(|last| last.get_document(name)?.get_timestamp("ts"))
+                .ok()
+                .map(ClusterTime::from)
         };
         let both = time("opTime").zip(time("majorityOpTime").filter(|time| time.0 > 0));
-        both.map(Into::into).ok_or_else(|| self.options.login.unreachable("the replica set has no majority yet"))
+        both.map(Into::into)
+            .ok_or_else(|| self.options.login.unreachable("the replica set has no majority yet"))
     }
 
     /// The time and term of the oplog's first entry from a time on. `None` also without the privilege.
     async fn oplog_entry(&mut self, from: ClusterTime) -> Result<Option<(ClusterTime, i64)>> {
-        let find =
-            rawdoc! { "find": "oplog.rs", "filter": { "ts": { "$gte": from.timestamp() } }, "projection": { "ts": 1, "t": 1 }, "limit": 1 };
+        let find = rawdoc! { "find": "oplog.rs", "filter": { "ts": { "$gte": from.timestamp() } }, "projection": { "ts": 1, "t": 1 }, "limit": 1 };
         let reply = match self.client.command("local", find).await {
             Err(error) if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE => return Ok(None),
             reply => reply?,
         };
-        Ok(batch(&reply)?
-            .next()
-            .transpose()?
-            .and_then(|entry| Some((entry.get_timestamp("ts").ok()?.into(), entry.get_i64("t").unwrap_or(0)))))
+        Ok(batch(&reply)?.next().transpose()?.and_then(|entry| {
+            Some((entry.get_timestamp("ts").ok()?.into(), entry.get_i64("t").unwrap_or(0)))
+        }))
     }
 
     /// Whether the oplog has an election or a long silence in the place of a time. An idle primary writes every 10 seconds.
     async fn skips(&mut self, time: ClusterTime) -> Result<bool> {
-        let Some((_, term)) = self.oplog_entry(time).await?.filter(|(next, _)| *next > time) else { return Ok(false) };
+        let Some((_, term)) = self.oplog_entry(time).await?.filter(|(next, _)| *next > time) else {
+            return Ok(false);
+        };
         let earlier = self.oplog_entry(ClusterTime(time.0.saturating_sub(30 << 32))).await?;
-        let is_kept = self.oplog_entry(ClusterTime(1)).await?.is_some_and(|(oldest, _)| oldest < time);
+        let is_kept =
+            self.oplog_entry(ClusterTime(1)).await?.is_some_and(|(oldest, _)| oldest < time);
         Ok(is_kept && earlier.is_some_and(|(at, own)| at > time || own != term))
     }
 
     /// A restored server soon passes our time, but lacks our last event. If that has left the oplog, nothing can be told.
     async fn check_history(&mut self, position: &OplogPosition) -> Result<()> {
         if self.last_writes().await?[1] < position.time {
-            return Err(self.options.login.unreachable("the server has not reached the source's position"));
+            return Err(self
+                .options
+                .login
+                .unreachable("the server has not reached the source's position"));
         }
         // Rows that only a snapshot has read have no event.
         if self.skips(position.time).await? {
@@ -103,20 +117,37 @@ impl MongoSource {
         }
         let Some(time) = position.last_event else { return Ok(()) };
         let start = rawdoc! { "startAtOperationTime": time.timestamp() };
-        let reply = match self.client.watch(&self.options.schema, start, &[rawdoc! { "$project": { "clusterTime": 1 } }], 1).await {
+        let reply = match self
+            .client
+            .watch(&self.options.schema, start, &[rawdoc! { "$project": { "clusterTime": 1 } }], 1)
+            .await
+        {
             Err(error) if error.sqlstate() == GAP => return Ok(()),
             reply => reply?,
         };
         self.client.close_cursor(&reply).await?;
-        let first = batch(&reply)?.next().transpose()?.and_then(|event| event.get_timestamp("clusterTime").ok());
+        let first = batch(&reply)?
+            .next()
+            .transpose()?
+            .and_then(|event| event.get_timestamp("clusterTime").ok());
         if first == Some(time.timestamp()) { Ok(()) } else { Err(diverged()) }
     }
 
-    async fn collections(&mut self, database: &str, filter: RawDocumentBuf) -> Result<Vec<RawDocumentBuf>> {
+    async fn collections(
+        &mut self,
+        database: &str,
+        filter: RawDocumentBuf,
+    ) -> Result<Vec<RawDocumentBuf>> {
         let mut all = Vec::new();
-        let mut next = Some(self.client.command(database, rawdoc! { "listCollections": 1, "filter": filter }).await?);
+        let mut next = Some(
+            self.client
+                .command(database, rawdoc! { "listCollections": 1, "filter": filter })
+                .await?,
+        );
         while let Some(reply) = next {
-            batch(&reply)?.try_for_each(|collection| collection.map(|collection| all.push(collection.to_owned())))?;
+            batch(&reply)?.try_for_each(|collection| {
+                collection.map(|collection| all.push(collection.to_owned()))
+            })?;
             next = self.client.more(&reply, None).await?;
         }
         Ok(all)
@@ -130,17 +161,33 @@ impl MongoSource {
             || ["admin", "config", "local"].contains(&table.schema.as_str())
         {
             let hint = "Write 'database.collection', with double quotes around a name that has a dot. A source without a database reads all of the user's.";
-            return Ok(Err(
-                Error::user(SqlState::UNDEFINED_TABLE, format!("collection {table} is not in the source's database")).with_hint(hint)
-            ));
+            return Ok(Err(Error::user(
+                SqlState::UNDEFINED_TABLE,
+                format!("collection {table} is not in the source's database"),
+            )
+            .with_hint(hint)));
         }
-        Ok(match self.collections(&table.schema, rawdoc! { "name": table.name.as_str() }).await?.pop() {
-            None => Err(Error::user(SqlState::UNDEFINED_TABLE, format!("collection {table} does not exist at the source"))),
-            Some(found) if found.get_str("type").is_ok_and(|kind| kind == "collection") && !table.name.starts_with("system.") => Ok(found),
-            Some(_) => {
-                Err(Error::unsupported(format!("{table} is a view, a time series or a system collection, which has no change events")))
-            }
-        })
+        Ok(
+            match self
+                .collections(&table.schema, rawdoc! { "name": table.name.as_str() })
+                .await?
+                .pop()
+            {
+                None => Err(Error::user(
+                    SqlState::UNDEFINED_TABLE,
+                    format!("collection {table} does not exist at the source"),
+                )),
+                Some(found)
+                    if found.get_str("type").is_ok_and(|kind| kind == "collection")
+                        && !table.name.starts_with("system.") =>
+                {
+                    Ok(found)
+                }
+                Some(_) => Err(Error::unsupported(format!(
+                    "{table} is a view, a time series or a system collection, which has no change events"
+                ))),
+            },
+        )
     }
 }
 
@@ -153,7 +200,9 @@ impl CdcDatabase for MongoSource {
     const NEEDS_DEFINITIONS: bool = true;
 
     async fn connect(options: &Arc<CdcSourceOptions>) -> Result<Self> {
-        let CdcProduct::MongoDb(address) = &options.product else { return Err(Error::internal("the source is not of MongoDB")) };
+        let CdcProduct::MongoDb(address) = &options.product else {
+            return Err(Error::internal("the source is not of MongoDB"));
+        };
         Ok(MongoSource {
             client: MongoClient::connect(address, &options.login).await?,
             options: options.clone(),
@@ -174,8 +223,18 @@ impl CdcDatabase for MongoSource {
             }
         };
         let names = tables.into_iter().map(|table| table.name).collect();
-        let stream = ChangeStream::open(Self::connect(&self.options).await?.client, &self.options.schema, names, position.time).await?;
-        Ok(OpenLog { log: ReplicationLog::start(spool_dir, |sender, _| stream.run(sender)), position, uncertain_until: 0 })
+        let stream = ChangeStream::open(
+            Self::connect(&self.options).await?.client,
+            &self.options.schema,
+            names,
+            position.time,
+        )
+        .await?;
+        Ok(OpenLog {
+            log: ReplicationLog::start(spool_dir, |sender, _| stream.run(sender)),
+            position,
+            uncertain_until: 0,
+        })
     }
 
     async fn begin(&mut self) -> Result<ClusterTime> {
@@ -184,7 +243,12 @@ impl CdcDatabase for MongoSource {
     }
 
     /// A key is its BSON in hexadecimal. Chunks start at a bound of the index, because `$gt` would skip the keys of other types.
-    async fn read(&mut self, table: &UpstreamTable, rows: SnapshotRows<'_>, out: mpsc::Sender<CdcPacket>) -> Result<Vec<String>> {
+    async fn read(
+        &mut self,
+        table: &UpstreamTable,
+        rows: SnapshotRows<'_>,
+        out: mpsc::Sender<CdcPacket>,
+    ) -> Result<Vec<String>> {
         let mut find = rawdoc! { "find": table.name.name.as_str(), "readConcern": { "level": "snapshot", "atClusterTime": self.snapshot.timestamp() } };
         let mut bound = None;
         // A scan from a bound ends before MaxKey, so the last chunk looks that up.
@@ -213,7 +277,9 @@ impl CdcDatabase for MongoSource {
         while let Some(reply) = next {
             let mut found = batch(&reply)?.collect::<Result<Vec<_>>>()?.into_iter().peekable();
             // The bound is inclusive.
-            found.next_if(|first| bound.take().is_some_and(|bound| key_of(first).is_ok_and(|key| key == bound)));
+            found.next_if(|first| {
+                bound.take().is_some_and(|bound| key_of(first).is_ok_and(|key| key == bound))
+            });
             room = room.saturating_sub(found.len());
             while let Some(mut last) = found.peek().copied() {
                 let mut packet = CdcPacket { bytes: header.clone(), rows: 0 };
@@ -223,7 +289,9 @@ impl CdcDatabase for MongoSource {
                     last = document;
                 }
                 last_key = vec![to_hex(key_of(last)?.as_bytes())];
-                out.send(packet).await.map_err(|_| Error::cancelled("the snapshot was cancelled"))?;
+                out.send(packet)
+                    .await
+                    .map_err(|_| Error::cancelled("the snapshot was cancelled"))?;
             }
             next = self.client.more(&reply, None).await?;
             if next.is_none() && std::mem::take(&mut room) > 0 {
@@ -238,13 +306,22 @@ impl CdcDatabase for MongoSource {
     }
 
     async fn backlog(&mut self, _position: Option<&OplogPosition>) -> Result<ReplicationLag> {
-        Ok(ReplicationLag { end: self.last_writes().await?[0].0, bytes: None, retained_bytes: None })
+        Ok(ReplicationLag {
+            end: self.last_writes().await?[0].0,
+            bytes: None,
+            retained_bytes: None,
+        })
     }
 }
 
 #[async_trait]
 impl UpstreamCatalog for MongoSource {
-    async fn describe(&mut self, table: &TableName, is_attached: bool, _inherits: bool) -> Result<Result<UpstreamTable>> {
+    async fn describe(
+        &mut self,
+        table: &TableName,
+        is_attached: bool,
+        _inherits: bool,
+    ) -> Result<Result<UpstreamTable>> {
         let found = match self.collection(table).await? {
             Ok(found) => found,
             Err(reason) => return Ok(Err(reason)),
@@ -252,22 +329,37 @@ impl UpstreamCatalog for MongoSource {
         if is_attached && !has_post_images(&found) {
             return Ok(Err(lacks_post_images(table)));
         }
-        let counted = self.client.command(&table.schema, rawdoc! { "count": table.name.as_str() }).await?;
+        let counted =
+            self.client.command(&table.schema, rawdoc! { "count": table.name.as_str() }).await?;
         Ok(Ok(UpstreamTable {
             name: table.clone(),
             is_schemaless: true,
             columns: documents::default_columns(),
             last_number: 2,
             key: vec![ID.to_owned()],
-            identity: to_hex(found.get_document("info").and_then(|info| info.get_binary("uuid")).map_err(malformed)?.bytes),
-            estimated_rows: counted.get_i32("n").map(i64::from).or_else(|_| counted.get_i64("n")).ok().map(|count| count.max(0) as u64),
+            identity: to_hex(
+                found
+                    .get_document("info")
+                    .and_then(|info| info.get_binary("uuid"))
+                    .map_err(malformed)?
+                    .bytes,
+            ),
+            estimated_rows: counted
+                .get_i32("n")
+                .map(i64::from)
+                .or_else(|_| counted.get_i64("n"))
+                .ok()
+                .map(|count| count.max(0) as u64),
             ..UpstreamTable::default()
         }))
     }
 
     async fn tables(&mut self, schema: &str) -> Result<Vec<String>> {
         let all = self.collections(schema, rawdoc! { "type": "collection" }).await?;
-        let names = all.iter().filter_map(|collection| collection.get_str("name").ok()).filter(|name| !name.starts_with("system."));
+        let names = all
+            .iter()
+            .filter_map(|collection| collection.get_str("name").ok())
+            .filter(|name| !name.starts_with("system."));
         Ok(std::collections::BTreeSet::from_iter(names).into_iter().map(str::to_owned).collect())
     }
 }
@@ -279,14 +371,21 @@ impl CdcAdmin for MongoSource {
         self.client.close_cursor(&reply).await
     }
 
-    async fn attach(&mut self, UpstreamTable { name: table, .. }: &UpstreamTable) -> Result<Vec<String>> {
+    async fn attach(
+        &mut self,
+        UpstreamTable { name: table, .. }: &UpstreamTable,
+    ) -> Result<Vec<String>> {
         if has_post_images(&self.collection(table).await??) {
             return Ok(Vec::new());
         }
         let enable = rawdoc! { "collMod": table.name.as_str(), "changeStreamPreAndPostImages": { "enabled": true } };
         match self.client.command(&table.schema, enable).await {
-            Err(error) if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE => Err(lacks_post_images(table)),
-            enabled => enabled.map(|_| vec![format!("changeStreamPreAndPostImages is now enabled on collection {table}")]),
+            Err(error) if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE => {
+                Err(lacks_post_images(table))
+            }
+            enabled => enabled.map(|_| {
+                vec![format!("changeStreamPreAndPostImages is now enabled on collection {table}")]
+            }),
         }
     }
 }

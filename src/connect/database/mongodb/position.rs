@@ -68,7 +68,8 @@ impl std::str::FromStr for OplogPosition {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let time = ClusterTime::parse(text).ok_or_else(|| Error::corruption(format!("\"{text}\" is not a cluster time")))?;
+        let time = ClusterTime::parse(text)
+            .ok_or_else(|| Error::corruption(format!("\"{text}\" is not a cluster time")))?;
         Ok(OplogPosition { time, last_event: None })
     }
 }

@@ -17,14 +17,24 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) fn system_name_servers() -> Vec<SocketAddr> {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     text.lines()
-        .filter_map(|line| Some(SocketAddr::new(line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok()?, 53)))
+        .filter_map(|line| {
+            Some(SocketAddr::new(
+                line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok()?,
+                53,
+            ))
+        })
         .collect()
 }
 
 async fn ask(server: SocketAddr, name: &str, kind: TYPE) -> io::Result<Vec<RData<'static>>> {
     let mut query = Packet::new_query(random::next_u64() as u16);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
-    query.questions.push(Question::new(Name::new_unchecked(name), kind.into(), CLASS::IN.into(), false));
+    query.questions.push(Question::new(
+        Name::new_unchecked(name),
+        kind.into(),
+        CLASS::IN.into(),
+        false,
+    ));
     let request = query.build_bytes_vec().map_err(io::Error::other)?;
     let socket = UdpSocket::bind(if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
     socket.connect(server).await?;
@@ -48,7 +58,10 @@ async fn ask(server: SocketAddr, name: &str, kind: TYPE) -> io::Result<Vec<RData
 async fn look_up(servers: &[SocketAddr], name: &str, kind: TYPE) -> Result<Vec<RData<'static>>> {
     let mut reason = "no name server is configured".to_owned();
     for server in servers {
-        match clock::timeout(TIMEOUT, ask(*server, name, kind)).await.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
+        match clock::timeout(TIMEOUT, ask(*server, name, kind))
+            .await
+            .unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
+        {
             Ok(records) => return Ok(records),
             Err(error) => reason = error.to_string(),
         }
@@ -57,14 +70,24 @@ async fn look_up(servers: &[SocketAddr], name: &str, kind: TYPE) -> Result<Vec<R
 }
 
 /// Hosts must be in the name's own domain, because DNS is not authenticated and they get the credentials.
-pub(super) async fn resolve(servers: &[SocketAddr], address: &MongoAddress) -> Result<MongoAddress> {
+pub(super) async fn resolve(
+    servers: &[SocketAddr],
+    address: &MongoAddress,
+) -> Result<MongoAddress> {
     let name = &address.hosts[0].0;
-    let domain = name.split_once('.').map(|(_, parent)| parent).filter(|parent| parent.contains('.')).unwrap_or(name);
+    let domain = name
+        .split_once('.')
+        .map(|(_, parent)| parent)
+        .filter(|parent| parent.contains('.'))
+        .unwrap_or(name);
     let mut resolved = MongoAddress { hosts: Vec::new(), ..address.clone() };
     let records = look_up(servers, &format!("_mongodb._tcp.{name}"), TYPE::SRV).await?;
     for record in records.into_iter().chain(look_up(servers, name, TYPE::TXT).await?) {
         match record {
-            RData::SRV(service) => resolved.hosts.push((service.target.to_string().trim_end_matches('.').to_lowercase(), service.port)),
+            RData::SRV(service) => resolved.hosts.push((
+                service.target.to_string().trim_end_matches('.').to_lowercase(),
+                service.port,
+            )),
             RData::TXT(text) => {
                 let mut defaults = parameters(&String::try_from(text).unwrap_or_default());
                 resolved.replica_set = resolved.replica_set.or(defaults.remove("replicaset"));
@@ -74,8 +97,12 @@ pub(super) async fn resolve(servers: &[SocketAddr], address: &MongoAddress) -> R
         }
     }
     match resolved.hosts.iter().find(|(host, _)| !host.ends_with(&format!(".{domain}"))) {
-        Some((host, _)) => Err(connection_failed(format!("the SRV records of {name} name {host}, which is outside of {domain}"))),
-        None if resolved.hosts.is_empty() => Err(connection_failed(format!("{name} has no SRV records for MongoDB"))),
+        Some((host, _)) => Err(connection_failed(format!(
+            "the SRV records of {name} name {host}, which is outside of {domain}"
+        ))),
+        None if resolved.hosts.is_empty() => {
+            Err(connection_failed(format!("{name} has no SRV records for MongoDB")))
+        }
         None => Ok(resolved),
     }
 }
@@ -89,18 +116,35 @@ mod tests {
     async fn resolved(target: &str) -> Result<MongoAddress> {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let serve = async {
-            let service = RData::SRV(SRV { priority: 0, weight: 0, port: 27018, target: Name::new_unchecked(target) });
-            let text = RData::TXT(TXT::new().with_string("authSource=admin&replicaSet=theirs").unwrap());
-            for (name, data) in [("_mongodb._tcp.shop.example.test", service), ("shop.example.test", text)] {
+            let service = RData::SRV(SRV {
+                priority: 0,
+                weight: 0,
+                port: 27018,
+                target: Name::new_unchecked(target),
+            });
+            let text =
+                RData::TXT(TXT::new().with_string("authSource=admin&replicaSet=theirs").unwrap());
+            for (name, data) in
+                [("_mongodb._tcp.shop.example.test", service), ("shop.example.test", text)]
+            {
                 let mut bytes = [0; 512];
                 let (length, client) = socket.recv_from(&mut bytes).await.unwrap();
                 let mut reply = Packet::parse(&bytes[..length]).unwrap().into_reply();
                 assert_eq!(reply.questions[0].qname.to_string(), name);
-                reply.answers.push(ResourceRecord::new(Name::new_unchecked(name), CLASS::IN, 60, data));
+                reply.answers.push(ResourceRecord::new(
+                    Name::new_unchecked(name),
+                    CLASS::IN,
+                    60,
+                    data,
+                ));
                 socket.send_to(&reply.build_bytes_vec_compressed().unwrap(), client).await.unwrap();
             }
         };
-        let options = [("mongodb.url".to_owned(), "mongodb+srv://shop.example.test/?replicaSet=ours&retryWrites=true".to_owned())].into();
+        let options = [(
+            "mongodb.url".to_owned(),
+            "mongodb+srv://shop.example.test/?replicaSet=ours&retryWrites=true".to_owned(),
+        )]
+        .into();
         let (address, _) = MongoAddress::parse(&mut crate::options::OptionReader::new(&options))?;
         let servers = [socket.local_addr().unwrap()];
         tokio::join!(serve, resolve(&servers, &address)).1
@@ -110,7 +154,17 @@ mod tests {
     async fn hosts_and_defaults_come_from_dns() {
         let found = resolved("a.example.test").await.unwrap();
         assert_eq!(found.hosts, [("a.example.test".to_owned(), 27018)]);
-        assert_eq!((found.replica_set.unwrap(), found.auth_source.unwrap()), ("ours".to_owned(), "admin".to_owned()));
-        assert!(resolved("a.badexample.test").await.err().unwrap().message().contains("outside of example.test"));
+        assert_eq!(
+            (found.replica_set.unwrap(), found.auth_source.unwrap()),
+            ("ours".to_owned(), "admin".to_owned())
+        );
+        assert!(
+            resolved("a.badexample.test")
+                .await
+                .err()
+                .unwrap()
+                .message()
+                .contains("outside of example.test")
+        );
     }
 }

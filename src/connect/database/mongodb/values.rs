@@ -48,10 +48,17 @@ fn is_whole(decimal: &str) -> bool {
 }
 
 /// In a key, whole numbers of all types are written alike, since MongoDB takes them for equal.
-pub(super) fn write_json(out: &mut Vec<u8>, value: RawBsonRef<'_>, is_key: bool, depth: usize) -> Result<()> {
+pub(super) fn write_json(
+    out: &mut Vec<u8>,
+    value: RawBsonRef<'_>,
+    is_key: bool,
+    depth: usize,
+) -> Result<()> {
     use RawBsonRef as B;
     match value {
-        _ if depth > MAX_DEPTH => return Err(std::io::Error::other("a document is nested too deeply").into()),
+        _ if depth > MAX_DEPTH => {
+            return Err(std::io::Error::other("a document is nested too deeply").into());
+        }
         B::Document(_) | B::Array(_) => {
             let is_object = matches!(value, B::Document(_));
             out.push(if is_object { b'{' } else { b'[' });
@@ -80,16 +87,33 @@ pub(super) fn write_json(out: &mut Vec<u8>, value: RawBsonRef<'_>, is_key: bool,
         B::Null => put(out, "null"),
         B::ObjectId(id) => put(out, format_args!(r#"{{"$oid":"{}"}}"#, to_hex(&id.bytes()))),
         B::DateTime(time) => {
-            match DateTime::from_timestamp_millis(time.timestamp_millis()).filter(|time| (1970..=9999).contains(&time.year())) {
-                Some(time) => put(out, format_args!(r#"{{"$date":"{}"}}"#, time.to_rfc3339_opts(SecondsFormat::AutoSi, true))),
-                None => put(out, json!({ "$date": { "$numberLong": time.timestamp_millis().to_string() } })),
+            match DateTime::from_timestamp_millis(time.timestamp_millis())
+                .filter(|time| (1970..=9999).contains(&time.year()))
+            {
+                Some(time) => put(
+                    out,
+                    format_args!(
+                        r#"{{"$date":"{}"}}"#,
+                        time.to_rfc3339_opts(SecondsFormat::AutoSi, true)
+                    ),
+                ),
+                None => put(
+                    out,
+                    json!({ "$date": { "$numberLong": time.timestamp_millis().to_string() } }),
+                ),
             }
         }
-        B::Binary(data) => put(out, json!({ "$binary": { "base64": to_base64(data.bytes), "subType": to_hex(&[data.subtype.into()]) } })),
-        B::Timestamp(time) => put(out, json!({ "$timestamp": { "t": time.time, "i": time.increment } })),
-        B::RegularExpression(regex) => {
-            put(out, json!({ "$regularExpression": { "pattern": regex.pattern.as_str(), "options": regex.options.as_str() } }))
+        B::Binary(data) => put(
+            out,
+            json!({ "$binary": { "base64": to_base64(data.bytes), "subType": to_hex(&[data.subtype.into()]) } }),
+        ),
+        B::Timestamp(time) => {
+            put(out, json!({ "$timestamp": { "t": time.time, "i": time.increment } }))
         }
+        B::RegularExpression(regex) => put(
+            out,
+            json!({ "$regularExpression": { "pattern": regex.pattern.as_str(), "options": regex.options.as_str() } }),
+        ),
         B::JavaScriptCode(code) => put(out, json!({ "$code": code })),
         B::JavaScriptCodeWithScope(code) => {
             put(out, format_args!(r#"{{"$code":{},"$scope":"#, json!(code.code)));
@@ -100,7 +124,9 @@ pub(super) fn write_json(out: &mut Vec<u8>, value: RawBsonRef<'_>, is_key: bool,
         B::Undefined => put(out, json!({ "$undefined": true })),
         B::MinKey => put(out, json!({ "$minKey": 1 })),
         B::MaxKey => put(out, json!({ "$maxKey": 1 })),
-        B::DbPointer(_) => return Err(std::io::Error::other("the type DBPointer is not supported").into()),
+        B::DbPointer(_) => {
+            return Err(std::io::Error::other("the type DBPointer is not supported").into());
+        }
     }
     Ok(())
 }
@@ -109,21 +135,39 @@ pub(super) fn write_json(out: &mut Vec<u8>, value: RawBsonRef<'_>, is_key: bool,
 pub(super) fn write_text(out: &mut Vec<u8>, value: RawBsonRef<'_>, is_bytea: bool) -> Result<()> {
     use RawBsonRef as B;
     match value {
-        B::Binary(data) if !is_bytea && data.subtype == BinarySubtype::Uuid && data.bytes.len() == 16 => {
-            put(out, [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| to_hex(&data.bytes[part])).join("-"));
+        B::Binary(data)
+            if !is_bytea && data.subtype == BinarySubtype::Uuid && data.bytes.len() == 16 =>
+        {
+            put(
+                out,
+                [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| to_hex(&data.bytes[part])).join("-"),
+            );
         }
         B::Binary(data) => put(out, format_args!("\\x{}", to_hex(data.bytes))),
         B::String(text) if is_bytea => put(out, format_args!("\\x{}", to_hex(text.as_bytes()))),
         B::String(text) | B::Symbol(text) => out.extend_from_slice(text.as_bytes()),
-        B::ObjectId(id) => put(out, format_args!("{}{}", if is_bytea { "\\x" } else { "" }, to_hex(&id.bytes()))),
+        B::ObjectId(id) => {
+            put(out, format_args!("{}{}", if is_bytea { "\\x" } else { "" }, to_hex(&id.bytes())))
+        }
         B::Double(number) if !number.is_finite() => put(out, special(number).unwrap_or_default()),
         B::Decimal128(number) => put(out, number),
-        B::Timestamp(time) => write_text(out, B::DateTime(bson::DateTime::from_millis(i64::from(time.time) * 1000)), false)?,
+        B::Timestamp(time) => write_text(
+            out,
+            B::DateTime(bson::DateTime::from_millis(i64::from(time.time) * 1000)),
+            false,
+        )?,
         B::DateTime(time) => match DateTime::from_timestamp_millis(time.timestamp_millis()) {
-            Some(time) if (1..=9999).contains(&time.year()) => put(out, time.to_rfc3339_opts(SecondsFormat::AutoSi, true)),
+            Some(time) if (1..=9999).contains(&time.year()) => {
+                put(out, time.to_rfc3339_opts(SecondsFormat::AutoSi, true))
+            }
             Some(time) => put(
                 out,
-                format_args!("{:04}{}+00{}", time.year_ce().1, time.format("-%m-%d %T%.f"), if time.year() < 1 { " BC" } else { "" }),
+                format_args!(
+                    "{:04}{}+00{}",
+                    time.year_ce().1,
+                    time.format("-%m-%d %T%.f"),
+                    if time.year() < 1 { " BC" } else { "" }
+                ),
             ),
             None => write_json(out, value, false, 0)?,
         },
@@ -134,18 +178,32 @@ pub(super) fn write_text(out: &mut Vec<u8>, value: RawBsonRef<'_>, is_bytea: boo
 }
 
 /// In the syntax of PostgreSQL's arrays.
-pub(super) fn write_array(out: &mut Vec<u8>, items: &RawArray, is_json: bool, is_bytea: bool, depth: usize) -> Result<()> {
+pub(super) fn write_array(
+    out: &mut Vec<u8>,
+    items: &RawArray,
+    is_json: bool,
+    is_bytea: bool,
+    depth: usize,
+) -> Result<()> {
     out.push(b'{');
     for (at, item) in items.into_iter().enumerate() {
         out.extend((at > 0).then_some(b','));
         match item? {
             RawBsonRef::Null | RawBsonRef::Undefined => put(out, "NULL"),
-            RawBsonRef::Array(inner) if !is_json && depth < MAX_DEPTH => write_array(out, inner, false, is_bytea, depth + 1)?,
+            RawBsonRef::Array(inner) if !is_json && depth < MAX_DEPTH => {
+                write_array(out, inner, false, is_bytea, depth + 1)?
+            }
             item => {
                 let mut text = Vec::new();
-                if is_json { write_json(&mut text, item, false, 0) } else { write_text(&mut text, item, is_bytea) }?;
+                if is_json {
+                    write_json(&mut text, item, false, 0)
+                } else {
+                    write_text(&mut text, item, is_bytea)
+                }?;
                 out.push(b'"');
-                out.extend(text.into_iter().flat_map(|byte| matches!(byte, b'"' | b'\\').then_some(b'\\').into_iter().chain([byte])));
+                out.extend(text.into_iter().flat_map(|byte| {
+                    matches!(byte, b'"' | b'\\').then_some(b'\\').into_iter().chain([byte])
+                }));
                 out.push(b'"');
             }
         }

@@ -30,8 +30,10 @@ const HARMLESS: [&str; 20] = [
     "STATS_PERSISTENT",
 ];
 /// What ADD, DROP and RENAME name besides columns, partitions and the primary key.
-const INDEXES: [&str; 8] = ["CHECK", "CONSTRAINT", "FOREIGN", "FULLTEXT", "INDEX", "KEY", "SPATIAL", "UNIQUE"];
-const TEXTS: [&str; 8] = ["char", "varchar", "tinytext", "text", "mediumtext", "longtext", "enum", "set"];
+const INDEXES: [&str; 8] =
+    ["CHECK", "CONSTRAINT", "FOREIGN", "FULLTEXT", "INDEX", "KEY", "SPATIAL", "UNIQUE"];
+const TEXTS: [&str; 8] =
+    ["char", "varchar", "tinytext", "text", "mediumtext", "longtext", "enum", "set"];
 const OTHER_TYPES: [&str; 21] = [
     "tinyint",
     "smallint",
@@ -103,19 +105,33 @@ fn split<'a>(tokens: &'a [BinlogToken], separator: &str) -> Vec<Clause<'a>> {
 
 /// Whether an ALTER TABLE may give another table other rows.
 pub(super) fn moves_rows(clauses: &[BinlogToken]) -> bool {
-    split(clauses, ",")
-        .iter()
-        .any(|clause| clause.has(&["EXCHANGE", "CONVERT"]) || clause.peek() == "RENAME" && !clause.has(&["COLUMN", "INDEX", "KEY"]))
+    split(clauses, ",").iter().any(|clause| {
+        clause.has(&["EXCHANGE", "CONVERT"])
+            || clause.peek() == "RENAME" && !clause.has(&["COLUMN", "INDEX", "KEY"])
+    })
 }
 
 /// Applies the clauses after the table's name.
-pub(super) fn apply(table: &mut UpstreamTable, clauses: &[BinlogToken], is_mariadb: bool) -> Option<TableInvalidation> {
-    let mut altering = TableAlteration { old: table.clone(), new: table, is_mariadb, changes_rows: false };
-    let unknown = split(clauses, ",").into_iter().filter_map(|clause| altering.apply(clause).is_none().then_some(())).count();
+pub(super) fn apply(
+    table: &mut UpstreamTable,
+    clauses: &[BinlogToken],
+    is_mariadb: bool,
+) -> Option<TableInvalidation> {
+    let mut altering =
+        TableAlteration { old: table.clone(), new: table, is_mariadb, changes_rows: false };
+    let unknown = split(clauses, ",")
+        .into_iter()
+        .filter_map(|clause| altering.apply(clause).is_none().then_some(()))
+        .count();
     let TableAlteration { old, new, changes_rows, .. } = altering;
-    new.key = old.key_numbers().into_iter().filter_map(|number| Some(new.column(number)?.name.clone())).collect();
+    new.key = old
+        .key_numbers()
+        .into_iter()
+        .filter_map(|number| Some(new.column(number)?.name.clone()))
+        .collect();
     // The place of a column among hidden ones is not known.
-    let is_understood = unknown == 0 && !(old.has_hidden_columns && old.last_number != new.last_number);
+    let is_understood =
+        unknown == 0 && !(old.has_hidden_columns && old.last_number != new.last_number);
     (changes_rows || !is_understood).then_some(TableInvalidation::Altered { is_understood })
 }
 
@@ -138,10 +154,17 @@ struct ColumnClause {
 
 /// Whether MODIFY leaves all values as they are. Outside strict mode it cuts and replaces what does not fit.
 fn keeps_values(old: &SourceColumn, new: &SourceColumn) -> bool {
-    let length = |of: &SourceColumn| of.source_type.split(['(', ')']).nth(1).and_then(|length| length.parse::<u32>().ok());
-    let rank = |of: &SourceColumn| ["varchar", "text", "mediumtext", "longtext"].iter().position(|name| *name == of.type_id);
+    let length = |of: &SourceColumn| {
+        of.source_type.split(['(', ')']).nth(1).and_then(|length| length.parse::<u32>().ok())
+    };
+    let rank = |of: &SourceColumn| {
+        ["varchar", "text", "mediumtext", "longtext"].iter().position(|name| *name == of.type_id)
+    };
     let fits = match old.type_id == new.type_id {
-        true => (old.type_id.contains("int") || length(old) <= length(new)) && old.labels.iter().all(|label| new.labels.contains(label)),
+        true => {
+            (old.type_id.contains("int") || length(old) <= length(new))
+                && old.labels.iter().all(|label| new.labels.contains(label))
+        }
         false => rank(old).is_some() && rank(old) < rank(new),
     };
     fits && old.charset == new.charset
@@ -164,11 +187,15 @@ impl TableAlteration<'_> {
             ("ADD", "PARTITION") => {}
             // MariaDB gives existing rows the default that the same statement sets for a new column.
             ("ALTER", _) => self.changes_rows |= self.new.last_number > self.old.last_number,
-            ("ADD" | "DROP" | "TRUNCATE" | "EXCHANGE", "PRIMARY" | "CONSTRAINT" | "PARTITION") => self.changes_rows = true,
+            ("ADD" | "DROP" | "TRUNCATE" | "EXCHANGE", "PRIMARY" | "CONSTRAINT" | "PARTITION") => {
+                self.changes_rows = true
+            }
             ("RENAME", "COLUMN") | ("ADD" | "DROP" | "CHANGE" | "MODIFY", _) => {
                 clause.eat("COLUMN");
                 let is_conditional = clause.is_conditional();
-                if !is_conditional || self.new.named(&clause.0.first()?.text).is_some() != (verb == "ADD") {
+                if !is_conditional
+                    || self.new.named(&clause.0.first()?.text).is_some() != (verb == "ADD")
+                {
                     self.alter_column(&verb, clause)?;
                 }
             }
@@ -185,13 +212,20 @@ impl TableAlteration<'_> {
 
     fn alter_column(&mut self, verb: &str, mut clause: Clause<'_>) -> Option<()> {
         if verb == "ADD" {
-            for mut clause in if clause.peek() == "(" { split(clause.group(), ",") } else { vec![clause] } {
-                let ColumnClause { column, is_computed, position } = self.column(clause.name()?, clause)?;
+            for mut clause in
+                if clause.peek() == "(" { split(clause.group(), ",") } else { vec![clause] }
+            {
+                let ColumnClause { column, is_computed, position } =
+                    self.column(clause.name()?, clause)?;
                 self.changes_rows |= is_computed;
                 self.new.last_number += 1;
                 self.new.columns.insert(
                     position.unwrap_or(self.new.columns.len()),
-                    SourceColumn { number: self.new.last_number, is_private: self.old.has_hidden_columns, ..column },
+                    SourceColumn {
+                        number: self.new.last_number,
+                        is_private: self.old.has_hidden_columns,
+                        ..column
+                    },
                 );
             }
             return Some(());
@@ -223,27 +257,40 @@ impl TableAlteration<'_> {
             "bool" | "boolean" => "tinyint",
             "numeric" | "dec" => "decimal",
             "json" if self.is_mariadb => "longtext",
-            name if TEXTS.contains(&name) || OTHER_TYPES.contains(&name) || self.is_mariadb && name == "uuid" => name,
+            name if TEXTS.contains(&name)
+                || OTHER_TYPES.contains(&name)
+                || self.is_mariadb && name == "uuid" =>
+            {
+                name
+            }
             _ => return None,
         };
         let argument = |token: &BinlogToken| match token.quote {
-            Some(_) => format!("'{}'", token.text.trim_end_matches(' ').replace('\\', "\\\\").replace('\'', "''")),
+            Some(_) => format!(
+                "'{}'",
+                token.text.trim_end_matches(' ').replace('\\', "\\\\").replace('\'', "''")
+            ),
             None => token.text.clone(),
         };
-        let arguments = match (name, clause.group().iter().map(argument).collect::<String>().as_str()) {
-            ("decimal", "") => "(10,0)".to_owned(),
-            ("decimal", digits) if !digits.contains(',') => format!("({digits},0)"),
-            ("bit" | "binary" | "char", "") => "(1)".to_owned(),
-            (_, "") | ("datetime" | "timestamp" | "time", "0") => String::new(),
-            // The argument selects another type.
-            ("float" | "text" | "blob", size) if !size.contains(',') => return None,
-            (_, given) => format!("({given})"),
-        };
+        let arguments =
+            match (name, clause.group().iter().map(argument).collect::<String>().as_str()) {
+                ("decimal", "") => "(10,0)".to_owned(),
+                ("decimal", digits) if !digits.contains(',') => format!("({digits},0)"),
+                ("bit" | "binary" | "char", "") => "(1)".to_owned(),
+                (_, "") | ("datetime" | "timestamp" | "time", "0") => String::new(),
+                // The argument selects another type.
+                ("float" | "text" | "blob", size) if !size.contains(',') => return None,
+                (_, given) => format!("({given})"),
+            };
         Some((name.to_owned(), arguments))
     }
 
     fn column(&self, name: &str, mut clause: Clause<'_>) -> Option<ColumnClause> {
-        let mut charset = if clause.peek() == "JSON" { Some("utf8mb4".to_owned()) } else { self.new.charset.clone() };
+        let mut charset = if clause.peek() == "JSON" {
+            Some("utf8mb4".to_owned())
+        } else {
+            self.new.charset.clone()
+        };
         let (base, arguments) = self.data_type(&mut clause)?;
         let unsigned = if clause.eat("UNSIGNED") { " unsigned" } else { "" };
         let mut is_required = false;
@@ -264,18 +311,28 @@ impl TableAlteration<'_> {
                 "FIRST" => position = Some(0),
                 "AFTER" => {
                     let before = self.new.named(clause.name()?)?;
-                    position = Some(self.new.columns.iter().position(|column| column == before)? + 1);
+                    position =
+                        Some(self.new.columns.iter().position(|column| column == before)? + 1);
                 }
-                "ASCII" | "UNICODE" | "BYTE" | "VARYING" | "ZEROFILL" | "COMPRESSED" => return None,
+                "ASCII" | "UNICODE" | "BYTE" | "VARYING" | "ZEROFILL" | "COMPRESSED" => {
+                    return None;
+                }
                 _ => {}
             }
             clause.group();
         }
-        let charset =
-            if TEXTS.contains(&base.as_str()) { Some(charset.filter(|name| name != "binary" && !name.starts_with("uca"))?) } else { None };
+        let charset = if TEXTS.contains(&base.as_str()) {
+            Some(charset.filter(|name| name != "binary" && !name.starts_with("uca"))?)
+        } else {
+            None
+        };
         let column = values::column(name, &format!("{base}{arguments}{unsigned}"), charset);
         Some(ColumnClause {
-            column: SourceColumn { is_required, has_initial_value: is_required || has_default, ..column },
+            column: SourceColumn {
+                is_required,
+                has_initial_value: is_required || has_default,
+                ..column
+            },
             is_computed,
             position,
         })

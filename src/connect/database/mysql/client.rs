@@ -34,10 +34,16 @@ pub(super) fn convert(error: mysql_async::Error) -> Error {
                 // Data errors without an SQLSTATE class of their own: truncation, missing default, invalid string, CHECK.
                 1265 | 1364 | 1366 | 3819 => SqlState::DATA_EXCEPTION,
                 // The same code says that another replica has our server ID, or that the server is stopping.
-                BINLOG_UNREADABLE if ["purged", "not in the master's binlog"].iter().any(|part| error.message.contains(part)) => {
+                BINLOG_UNREADABLE
+                    if ["purged", "not in the master's binlog"]
+                        .iter()
+                        .any(|part| error.message.contains(part)) =>
+                {
                     return crate::database::cdc::contract::gap(error.message);
                 }
-                BINLOG_UNREADABLE if !error.message.contains("same server_") => SqlState::PROTOCOL_VIOLATION,
+                BINLOG_UNREADABLE if !error.message.contains("same server_") => {
+                    SqlState::PROTOCOL_VIOLATION
+                }
                 _ => SqlState::of_code(&error.state),
             };
             Error::user(state, format!("MySQL: {}", error.message))
@@ -47,8 +53,16 @@ pub(super) fn convert(error: mysql_async::Error) -> Error {
 }
 
 /// Awaits a response, up to the timeout.
-pub(super) async fn with_timeout<T>(timeout: Duration, answer: impl Future<Output = mysql_async::Result<T>>) -> Result<T> {
-    let late = || connection_failed(format!("the connection to MySQL was lost: no answer for {} s", timeout.as_secs()));
+pub(super) async fn with_timeout<T>(
+    timeout: Duration,
+    answer: impl Future<Output = mysql_async::Result<T>>,
+) -> Result<T> {
+    let late = || {
+        connection_failed(format!(
+            "the connection to MySQL was lost: no answer for {} s",
+            timeout.as_secs()
+        ))
+    };
     clock::timeout(timeout, answer).await.ok_or_else(late)?.map_err(convert)
 }
 
@@ -66,7 +80,12 @@ impl MySqlClient {
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
         let roots = login.certificates.root_certificates()?;
         let tls = SslOpts::default()
-            .with_client_identity(login.certificates.identity()?.map(|[chain, key]| ClientIdentity::new(chain.into(), key.into())))
+            .with_client_identity(
+                login
+                    .certificates
+                    .identity()?
+                    .map(|[chain, key]| ClientIdentity::new(chain.into(), key.into())),
+            )
             .with_disable_built_in_roots(roots.is_some())
             .with_root_certs(roots.into_iter().map(Into::into).collect())
             .with_danger_accept_invalid_certs(login.tls < TlsMode::VerifyFull);
@@ -81,8 +100,14 @@ impl MySqlClient {
             .tcp_keepalive(Some(Duration::from_secs(30)))
             .setup(vec![SESSION]);
         let connecting = async {
-            match Conn::new(options.clone().ssl_opts((login.tls != TlsMode::Disabled).then_some(tls))).await {
-                Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) if login.tls == TlsMode::Preferred => {
+            match Conn::new(
+                options.clone().ssl_opts((login.tls != TlsMode::Disabled).then_some(tls)),
+            )
+            .await
+            {
+                Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer))
+                    if login.tls == TlsMode::Preferred =>
+                {
                     Conn::new(options).await
                 }
                 other => other,
@@ -90,16 +115,23 @@ impl MySqlClient {
         };
         match clock::timeout(CONNECT_TIMEOUT, connecting).await {
             Some(Ok(connection)) => {
-                let mut client = MySqlClient { connection, timeout: login.timeout, is_mariadb: false };
-                client.is_mariadb = first(&client.query("SELECT version()").await?, 0).contains("MariaDB");
+                let mut client =
+                    MySqlClient { connection, timeout: login.timeout, is_mariadb: false };
+                client.is_mariadb =
+                    first(&client.query("SELECT version()").await?, 0).contains("MariaDB");
                 Ok(client)
             }
             Some(Err(error @ mysql_async::Error::Server(_))) => Err(convert(error)),
             // For an unknown user the server names a random plugin, to prevent user enumeration.
-            Some(Err(mysql_async::Error::Driver(DriverError::UnknownAuthPlugin { name }))) => Err(Error::user(
-                SqlState::of_code("28000"),
-                format!("MySQL: user '{}' does not exist, or its authentication plugin {name} is not supported", login.user),
-            )),
+            Some(Err(mysql_async::Error::Driver(DriverError::UnknownAuthPlugin { name }))) => {
+                Err(Error::user(
+                    SqlState::of_code("28000"),
+                    format!(
+                        "MySQL: user '{}' does not exist, or its authentication plugin {name} is not supported",
+                        login.user
+                    ),
+                ))
+            }
             Some(Err(error)) => Err(login.unreachable(error)),
             None => Err(login.unreachable("timeout")),
         }
@@ -108,7 +140,11 @@ impl MySqlClient {
     /// Runs one statement.
     pub async fn query(&mut self, sql: &str) -> Result<TextRows> {
         let rows: Vec<Row> = with_timeout(self.timeout, self.connection.query(sql)).await?;
-        let texts = |row: &Row| (0..row.len()).map(|at| bytes(row, at).map(|text| String::from_utf8_lossy(text).into_owned())).collect();
+        let texts = |row: &Row| {
+            (0..row.len())
+                .map(|at| bytes(row, at).map(|text| String::from_utf8_lossy(text).into_owned()))
+                .collect()
+        };
         Ok(rows.iter().map(texts).collect())
     }
 }

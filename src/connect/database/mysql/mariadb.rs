@@ -29,8 +29,13 @@ pub(super) fn read(event: &Event) -> std::io::Result<Option<MariaDbEvent<'_>>> {
     Ok(Some(match event.header().event_type_raw() {
         160 | 161 | 163 | 164 => MariaDbEvent::Information,
         162 => {
-            let mut body = ParseBuf(event.data().get(..13).ok_or(std::io::ErrorKind::UnexpectedEof)?);
-            let gtid = Gtid { number: body.eat_u64_le(), origin: body.eat_u32_le().to_string(), server: Some(event.header().server_id()) };
+            let mut body =
+                ParseBuf(event.data().get(..13).ok_or(std::io::ErrorKind::UnexpectedEof)?);
+            let gtid = Gtid {
+                number: body.eat_u64_le(),
+                origin: body.eat_u32_le().to_string(),
+                server: Some(event.header().server_id()),
+            };
             MariaDbEvent::Gtid { gtid, begins: body.eat_u8() & (STANDALONE | COMPLETED_XA) == 0 }
         }
         165 => MariaDbEvent::Query(event.read_event()?),
@@ -43,8 +48,12 @@ pub(super) fn read(event: &Event) -> std::io::Result<Option<MariaDbEvent<'_>>> {
 
 /// The low bits of the first byte count the bytes of the length. A zlib stream follows those.
 pub(super) fn decompress(bytes: &[u8]) -> Result<Vec<u8>> {
-    let stream = bytes.first().and_then(|first| bytes.get(1 + usize::from(first & 7)..)).unwrap_or_default();
+    let stream =
+        bytes.first().and_then(|first| bytes.get(1 + usize::from(first & 7)..)).unwrap_or_default();
     let mut plain = Vec::new();
-    flate2::read::ZlibDecoder::new(stream).take(MAX_EVENT_BYTES).read_to_end(&mut plain).map_err(undecodable)?;
+    flate2::read::ZlibDecoder::new(stream)
+        .take(MAX_EVENT_BYTES)
+        .read_to_end(&mut plain)
+        .map_err(undecodable)?;
     Ok(plain)
 }

@@ -17,8 +17,8 @@ pub(super) use client::MySqlClient;
 pub(super) use values::sql_type;
 
 use super::cdc::contract::{
-    CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, ReplicationLag, ReplicationLog, SnapshotRows, UpstreamCatalog, UpstreamTable,
-    gap,
+    CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, ReplicationLag, ReplicationLog,
+    SnapshotRows, UpstreamCatalog, UpstreamTable, gap,
 };
 use super::cdc::options::CdcSourceOptions;
 use super::cdc::spool::PACKET_BYTES;
@@ -52,19 +52,33 @@ pub(crate) struct MySqlSource {
 impl MySqlSource {
     /// One row of file, position, included and ignored databases.
     async fn log_status(&mut self) -> Result<TextRows> {
-        let is_new = !self.client.is_mariadb && self.client.connection.server_version() >= (8, 2, 0);
-        self.client.query(if is_new { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }).await
+        let is_new =
+            !self.client.is_mariadb && self.client.connection.server_version() >= (8, 2, 0);
+        self.client
+            .query(if is_new { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" })
+            .await
     }
 
     async fn executed(&mut self) -> Result<GtidPosition> {
-        let sql = if self.client.is_mariadb { "SELECT @@GLOBAL.gtid_binlog_pos" } else { "SELECT @@GLOBAL.gtid_executed" };
+        let sql = if self.client.is_mariadb {
+            "SELECT @@GLOBAL.gtid_binlog_pos"
+        } else {
+            "SELECT @@GLOBAL.gtid_executed"
+        };
         first(&self.client.query(sql).await?, 0).parse()
     }
 
     /// MariaDB's position at an offset in a file.
     async fn position_at(&mut self, file: &str, offset: u64) -> Result<GtidPosition> {
-        let rows = self.client.query(&format!("SELECT binlog_gtid_pos({}, {offset})", MySql.literal(file))).await?;
-        rows.concat().pop().flatten().ok_or_else(|| Error::unavailable(format!("binary log {file} was purged meanwhile")))?.parse()
+        let rows = self
+            .client
+            .query(&format!("SELECT binlog_gtid_pos({}, {offset})", MySql.literal(file)))
+            .await?;
+        rows.concat()
+            .pop()
+            .flatten()
+            .ok_or_else(|| Error::unavailable(format!("binary log {file} was purged meanwhile")))?
+            .parse()
     }
 
     async fn purged(&mut self) -> Result<GtidPosition> {
@@ -80,7 +94,9 @@ impl MySqlSource {
     /// The file and the offset of MariaDB's snapshot.
     async fn snapshot_place(&mut self) -> Result<(String, u64)> {
         let rows = self.client.query("SHOW STATUS LIKE 'binlog_snapshot_%'").await?;
-        let value = |name: &str| rows.iter().find(|row| field(row, 0).ends_with(name)).map_or("", |row| field(row, 1));
+        let value = |name: &str| {
+            rows.iter().find(|row| field(row, 0).ends_with(name)).map_or("", |row| field(row, 1))
+        };
         Ok((value("file").to_owned(), value("position").parse().unwrap_or(0)))
     }
 
@@ -99,7 +115,9 @@ impl MySqlSource {
     /// Fails unless the server retains all changes after a position and has executed all before it.
     async fn check_continues(&mut self, ours: &GtidPosition) -> Result<()> {
         if !ours.includes(&self.purged().await?) {
-            return Err(gap("the server has purged binary logs that were not read (binlog_expire_logs_seconds)"));
+            return Err(gap(
+                "the server has purged binary logs that were not read (binlog_expire_logs_seconds)",
+            ));
         }
         // A transaction is in the log a moment before it counts as executed.
         for _ in 0..10 {
@@ -108,17 +126,29 @@ impl MySqlSource {
             }
             eddyline_env::clock::sleep(std::time::Duration::from_millis(100)).await;
         }
-        if !self.client.is_mariadb && !first(&self.client.query("SELECT @@GLOBAL.gtid_owned").await?, 0).is_empty() {
-            return Err(Error::unavailable("the server has not committed all transactions that were read"));
+        if !self.client.is_mariadb
+            && !first(&self.client.query("SELECT @@GLOBAL.gtid_owned").await?, 0).is_empty()
+        {
+            return Err(Error::unavailable(
+                "the server has not committed all transactions that were read",
+            ));
         }
-        Err(gap("the server lacks transactions that were read; it was restored, or has failed over to a replica that was behind"))
+        Err(gap(
+            "the server lacks transactions that were read; it was restored, or has failed over to a replica that was behind",
+        ))
     }
 }
 
 /// The snapshot query. The key's values follow the columns, in a form that compares in index order.
-fn select(table: &UpstreamTable, kinds: &[MySqlType], key: &[usize], rows: &SnapshotRows<'_>) -> Result<String> {
+fn select(
+    table: &UpstreamTable,
+    kinds: &[MySqlType],
+    key: &[usize],
+    rows: &SnapshotRows<'_>,
+) -> Result<String> {
     let name = |at: usize| MySql.identifier(&table.columns[at].name);
-    let mut selected: Vec<String> = kinds.iter().enumerate().map(|(at, kind)| kind.selected(&name(at))).collect();
+    let mut selected: Vec<String> =
+        kinds.iter().enumerate().map(|(at, kind)| kind.selected(&name(at))).collect();
     let condition = match rows {
         SnapshotRows::All => String::new(),
         SnapshotRows::After(after, limit) => {
@@ -128,14 +158,22 @@ fn select(table: &UpstreamTable, kinds: &[MySqlType], key: &[usize], rows: &Snap
             };
             selected.extend(key.iter().map(constant));
             // A row comparison would not use the index for its range.
-            let greater = |rest: String, (at, value): (&usize, &String)| format!("{0} > {value} OR {0} = {value} AND ({rest})", name(*at));
-            let condition = if after.is_empty() { "true".into() } else { key.iter().zip(*after).rev().fold("false".into(), greater) };
+            let greater = |rest: String, (at, value): (&usize, &String)| {
+                format!("{0} > {value} OR {0} = {value} AND ({rest})", name(*at))
+            };
+            let condition = if after.is_empty() {
+                "true".into()
+            } else {
+                key.iter().zip(*after).rev().fold("false".into(), greater)
+            };
             format!(
                 "WHERE {condition} ORDER BY {} LIMIT {limit}",
                 key.iter().map(|at| format!("t.{}", name(*at))).collect::<Vec<_>>().join(", ")
             )
         }
-        SnapshotRows::Keys(_) => return Err(Error::internal("MySQL logs whole rows, so none is read again")),
+        SnapshotRows::Keys(_) => {
+            return Err(Error::internal("MySQL logs whole rows, so none is read again"));
+        }
     };
     Ok(format!("SELECT {} FROM {} t {condition}", selected.join(", "), MySql.table(&table.name)))
 }
@@ -151,9 +189,12 @@ fn constant(kind: &MySqlType, value: &[u8]) -> String {
         | MySqlType::Timestamp
         | MySqlType::Time
         | MySqlType::Json => MySql.literal(&String::from_utf8_lossy(value)),
-        MySqlType::Number { .. } | MySqlType::Float | MySqlType::Bits | MySqlType::Year | MySqlType::Enum(_) | MySqlType::Set(_) => {
-            String::from_utf8_lossy(value).into_owned()
-        }
+        MySqlType::Number { .. }
+        | MySqlType::Float
+        | MySqlType::Bits
+        | MySqlType::Year
+        | MySqlType::Enum(_)
+        | MySqlType::Set(_) => String::from_utf8_lossy(value).into_owned(),
     }
 }
 
@@ -168,7 +209,12 @@ impl CdcDatabase for MySqlSource {
         let mut client = MySqlClient::connect(&options.login).await?;
         client.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ").await?;
         client.query(SESSION).await?;
-        Ok(MySqlSource { options: options.clone(), client, is_in_snapshot: false, charsets: BTreeMap::new() })
+        Ok(MySqlSource {
+            options: options.clone(),
+            client,
+            is_in_snapshot: false,
+            charsets: BTreeMap::new(),
+        })
     }
 
     async fn open_log(
@@ -177,9 +223,16 @@ impl CdcDatabase for MySqlSource {
         tables: Vec<UpstreamTable>,
         spool_dir: PathBuf,
     ) -> Result<OpenLog<GtidPosition>> {
-        for name in tables.iter().flat_map(|table| &table.columns).filter_map(|column| column.charset.as_ref()) {
+        for name in tables
+            .iter()
+            .flat_map(|table| &table.columns)
+            .filter_map(|column| column.charset.as_ref())
+        {
             if !self.charsets.contains_key(name) {
-                self.charsets.insert(name.clone(), Charset::load(&mut self.client, name).await?.map(Arc::new));
+                self.charsets.insert(
+                    name.clone(),
+                    Charset::load(&mut self.client, name).await?.map(Arc::new),
+                );
             }
         }
         let is_own = !matches!(start, LogStart::WithSnapshot);
@@ -204,13 +257,23 @@ impl CdcDatabase for MySqlSource {
         position.offset = 0;
         let earlier = if is_own { self.before_last(&mut position).await? } else { None };
         let repeated = earlier.as_ref().and(position.last.clone());
-        let server_id = if is_own { self.options.server_id } else { eddyline_env::random::next_u64() as u32 | 1 << 31 };
-        let events =
-            binlog::request(MySqlClient::connect(&self.options.login).await?, server_id, earlier.as_ref().unwrap_or(&position)).await?;
-        let tables = tables.iter().map(|table| binlog::BinlogTable::new(table, &self.charsets)).collect();
+        let server_id = if is_own {
+            self.options.server_id
+        } else {
+            eddyline_env::random::next_u64() as u32 | 1 << 31
+        };
+        let events = binlog::request(
+            MySqlClient::connect(&self.options.login).await?,
+            server_id,
+            earlier.as_ref().unwrap_or(&position),
+        )
+        .await?;
+        let tables =
+            tables.iter().map(|table| binlog::BinlogTable::new(table, &self.charsets)).collect();
         let timeout = self.options.login.timeout;
-        let mut log =
-            ReplicationLog::start(spool_dir, |sender, _| binlog::BinlogDecoder::new(tables, sender).run(events, timeout, repeated));
+        let mut log = ReplicationLog::start(spool_dir, |sender, _| {
+            binlog::BinlogDecoder::new(tables, sender).run(events, timeout, repeated)
+        });
         if earlier.is_some() {
             position.advance(&log.next().await?.step);
         }
@@ -222,17 +285,33 @@ impl CdcDatabase for MySqlSource {
         self.client.query("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY").await?;
         self.is_in_snapshot = true;
         if self.client.is_mariadb {
-            return self.snapshot_place().await.map(|(file, place)| GtidBounds { before: None, end: offset(&file, place) });
+            return self
+                .snapshot_place()
+                .await
+                .map(|(file, place)| GtidBounds { before: None, end: offset(&file, place) });
         }
         Ok(GtidBounds { before: Some(before), end: self.described_offset().await? })
     }
 
-    async fn read(&mut self, table: &UpstreamTable, rows: SnapshotRows<'_>, out: mpsc::Sender<CdcPacket>) -> Result<Vec<String>> {
+    async fn read(
+        &mut self,
+        table: &UpstreamTable,
+        rows: SnapshotRows<'_>,
+        out: mpsc::Sender<CdcPacket>,
+    ) -> Result<Vec<String>> {
         let (kinds, timeout) = (values::kinds(&table.columns), self.client.timeout);
-        let key: Vec<usize> = table.key.iter().filter_map(|name| table.columns.iter().position(|column| column.name == *name)).collect();
+        let key: Vec<usize> = table
+            .key
+            .iter()
+            .filter_map(|name| table.columns.iter().position(|column| column.name == *name))
+            .collect();
         let header = header(table.columns.iter().map(|column| &column.name));
         let (mut packet, mut last_row) = (CdcPacket { bytes: header.clone(), rows: 0 }, None);
-        let mut result = with_timeout(timeout, self.client.connection.query_iter(select(table, &kinds, &key, &rows)?)).await?;
+        let mut result = with_timeout(
+            timeout,
+            self.client.connection.query_iter(select(table, &kinds, &key, &rows)?),
+        )
+        .await?;
         loop {
             let mut next = std::pin::pin!(result.next());
             // Most rows are in the buffer already, and need no timer.
@@ -242,11 +321,15 @@ impl CdcDatabase for MySqlSource {
             };
             if let Some(row) = &row {
                 packet.bytes.push(record::PUT);
-                kinds.iter().enumerate().for_each(|(at, kind)| kind.push_selected(&mut packet.bytes, bytes(row, at)));
+                kinds
+                    .iter()
+                    .enumerate()
+                    .for_each(|(at, kind)| kind.push_selected(&mut packet.bytes, bytes(row, at)));
                 packet.rows += 1;
             }
             if packet.bytes.len() >= PACKET_BYTES || row.is_none() && packet.rows > 0 {
-                let full = std::mem::replace(&mut packet, CdcPacket { bytes: header.clone(), rows: 0 });
+                let full =
+                    std::mem::replace(&mut packet, CdcPacket { bytes: header.clone(), rows: 0 });
                 out.send(full).await.map_err(|_| Error::cancelled("the snapshot was cancelled"))?;
             }
             match row {
@@ -254,7 +337,9 @@ impl CdcDatabase for MySqlSource {
                 None => break,
             }
         }
-        let value = |(place, at): (usize, &usize)| Some(constant(&kinds[*at], bytes(last_row.as_ref()?, kinds.len() + place)?));
+        let value = |(place, at): (usize, &usize)| {
+            Some(constant(&kinds[*at], bytes(last_row.as_ref()?, kinds.len() + place)?))
+        };
         Ok(key.iter().enumerate().filter_map(value).collect())
     }
 
@@ -265,10 +350,17 @@ impl CdcDatabase for MySqlSource {
 
     async fn backlog(&mut self, position: Option<&GtidPosition>) -> Result<ReplicationLag> {
         let files = self.client.query("SHOW BINARY LOGS").await?;
-        let spans = files.iter().map(|file| (offset(field(file, 0), 0), offset(field(file, 0), field(file, 1).parse().unwrap_or(0))));
-        let after = |from: u64| spans.clone().map(|(start, end)| end.saturating_sub(start.max(from))).sum();
+        let spans = files.iter().map(|file| {
+            (offset(field(file, 0), 0), offset(field(file, 0), field(file, 1).parse().unwrap_or(0)))
+        });
+        let after =
+            |from: u64| spans.clone().map(|(start, end)| end.saturating_sub(start.max(from))).sum();
         let end = spans.clone().map(|(_, end)| end).max().unwrap_or(0);
         // MySQL keeps nothing for a replica.
-        Ok(ReplicationLag { end, bytes: position.map(GtidPosition::offset).filter(|offset| *offset > 0).map(after), retained_bytes: None })
+        Ok(ReplicationLag {
+            end,
+            bytes: position.map(GtidPosition::offset).filter(|offset| *offset > 0).map(after),
+            retained_bytes: None,
+        })
     }
 }

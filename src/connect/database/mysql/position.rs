@@ -17,7 +17,8 @@ const EMPTY: &str = "none";
 
 /// The offset of a position in a file such as `binlog.000012`.
 pub(super) fn offset(file: &str, position: u64) -> u64 {
-    file.rsplit('.').next().and_then(|number| number.parse::<u64>().ok()).unwrap_or(0) << FILE_BITS | position
+    file.rsplit('.').next().and_then(|number| number.parse::<u64>().ok()).unwrap_or(0) << FILE_BITS
+        | position
 }
 
 /// The set of transactions read so far.
@@ -70,26 +71,37 @@ impl GtidPosition {
     }
 
     fn insert(&mut self, gtid: &Gtid) {
-        let Some(server) = gtid.server else { return self.add(&gtid.origin, (gtid.number, gtid.number)) };
+        let Some(server) = gtid.server else {
+            return self.add(&gtid.origin, (gtid.number, gtid.number));
+        };
         self.servers.insert(gtid.origin.clone(), server);
         self.ranges.insert(gtid.origin.clone(), vec![(1, gtid.number)]);
     }
 
     fn newest(&self, origin: &str) -> Option<Gtid> {
-        Some(Gtid { origin: origin.to_owned(), server: self.servers.get(origin).copied(), number: self.ranges.get(origin)?.last()?.1 })
+        Some(Gtid {
+            origin: origin.to_owned(),
+            server: self.servers.get(origin).copied(),
+            number: self.ranges.get(origin)?.last()?.1,
+        })
     }
 
     /// Takes an origin's newest transaction as the last one, unless that is known. In MariaDB the domain must have had only one server.
     pub fn assume_last(&mut self, origin: &str) {
         if let Some(gtid) = self.newest(origin).filter(|_| self.last.is_none()) {
-            let previous = gtid.server.filter(|_| gtid.number > 1).map(|_| Gtid { number: gtid.number - 1, ..gtid.clone() });
+            let previous = gtid
+                .server
+                .filter(|_| gtid.number > 1)
+                .map(|_| Gtid { number: gtid.number - 1, ..gtid.clone() });
             self.last = Some(LastCommit { gtid, fingerprint: None, previous });
         }
     }
 
     /// Leaves out the domains that MariaDB has deleted, and that `executed` therefore lacks.
     pub fn retain_domains(&mut self, executed: &GtidPosition) {
-        self.ranges.retain(|origin, _| !self.servers.contains_key(origin) || executed.ranges.contains_key(origin));
+        self.ranges.retain(|origin, _| {
+            !self.servers.contains_key(origin) || executed.ranges.contains_key(origin)
+        });
     }
 
     /// The position before the last transaction.
@@ -97,29 +109,43 @@ impl GtidPosition {
         let LastCommit { gtid, previous, .. } = self.last.as_ref()?;
         let mut before = self.clone();
         let own = before.ranges.remove(&gtid.origin)?.into_iter().filter(|_| gtid.server.is_none());
-        let others = own.flat_map(|(first, last)| [(first, last.min(gtid.number.saturating_sub(1))), (first.max(gtid.number + 1), last)]);
-        others.filter(|(first, last)| first <= last).for_each(|range| before.add(&gtid.origin, range));
+        let others = own.flat_map(|(first, last)| {
+            [(first, last.min(gtid.number.saturating_sub(1))), (first.max(gtid.number + 1), last)]
+        });
+        others
+            .filter(|(first, last)| first <= last)
+            .for_each(|range| before.add(&gtid.origin, range));
         previous.iter().for_each(|previous| before.insert(previous));
         Some(before)
     }
 
     fn has(&self, origin: &str, (first, last): (u64, u64)) -> bool {
-        self.ranges.get(origin).is_some_and(|ranges| ranges.iter().any(|range| range.0 <= first && last <= range.1))
+        self.ranges
+            .get(origin)
+            .is_some_and(|ranges| ranges.iter().any(|range| range.0 <= first && last <= range.1))
     }
 
     /// `uuid:1-5:7` or `domain-server-number`, for each origin.
     pub fn parts(&self) -> impl Iterator<Item = String> {
-        let ranges = |ranges: &Vec<(u64, u64)>| ranges.iter().map(|(first, last)| format!(":{first}-{last}")).collect::<String>();
-        self.ranges.iter().map(move |(origin, own)| match self.servers.get(origin).zip(own.last()) {
-            Some((server, (_, last))) => format!("{origin}-{server}-{last}"),
-            None => format!("{origin}{}", ranges(own)),
+        let ranges = |ranges: &Vec<(u64, u64)>| {
+            ranges.iter().map(|(first, last)| format!(":{first}-{last}")).collect::<String>()
+        };
+        self.ranges.iter().map(move |(origin, own)| {
+            match self.servers.get(origin).zip(own.last()) {
+                Some((server, (_, last))) => format!("{origin}-{server}-{last}"),
+                None => format!("{origin}{}", ranges(own)),
+            }
         })
     }
 }
 
 impl fmt::Display for GtidPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.ranges.is_empty() { f.write_str(EMPTY) } else { f.write_str(&self.parts().collect::<Vec<_>>().join(",")) }
+        if self.ranges.is_empty() {
+            f.write_str(EMPTY)
+        } else {
+            f.write_str(&self.parts().collect::<Vec<_>>().join(","))
+        }
     }
 }
 
@@ -128,9 +154,16 @@ impl FromStr for GtidPosition {
 
     fn from_str(text: &str) -> Result<Self> {
         let mut set = GtidPosition::default();
-        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty() && *part != EMPTY) {
-            if let [Ok(domain), Ok(server), Ok(number)] = Vec::from_iter(part.split('-').map(str::parse::<u64>))[..] {
-                set.insert(&Gtid { origin: domain.to_string(), server: Some(server as u32), number });
+        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty() && *part != EMPTY)
+        {
+            if let [Ok(domain), Ok(server), Ok(number)] =
+                Vec::from_iter(part.split('-').map(str::parse::<u64>))[..]
+            {
+                set.insert(&Gtid {
+                    origin: domain.to_string(),
+                    server: Some(server as u32),
+                    number,
+                });
                 continue;
             }
             let (uuid, rest) = part.split_once(':').unwrap_or((part, "0-"));
@@ -142,7 +175,12 @@ impl FromStr for GtidPosition {
                 }
                 let (first, last) = item.split_once('-').unwrap_or((item, item));
                 let range = first.parse().ok().zip(last.parse().ok());
-                set.add(&origin, range.ok_or_else(|| Error::corruption(format!("\"{text}\" is not a valid GTID set")))?);
+                set.add(
+                    &origin,
+                    range.ok_or_else(|| {
+                        Error::corruption(format!("\"{text}\" is not a valid GTID set"))
+                    })?,
+                );
             }
         }
         Ok(set)
@@ -175,15 +213,25 @@ impl LogPosition for GtidPosition {
     fn advance(&mut self, step: &BinlogCommit) {
         if let Some(gtid) = &step.gtid {
             let repeated = self.last.take().filter(|last| last.gtid == *gtid);
-            let previous = repeated.map_or_else(|| gtid.server.and_then(|_| self.newest(&gtid.origin)), |last| last.previous);
-            self.last = Some(LastCommit { gtid: gtid.clone(), fingerprint: Some(step.fingerprint), previous });
+            let previous = repeated.map_or_else(
+                || gtid.server.and_then(|_| self.newest(&gtid.origin)),
+                |last| last.previous,
+            );
+            self.last = Some(LastCommit {
+                gtid: gtid.clone(),
+                fingerprint: Some(step.fingerprint),
+                previous,
+            });
             self.insert(gtid);
         }
         self.offset = self.offset.max(step.offset);
     }
 
     fn includes(&self, other: &Self) -> bool {
-        other.ranges.iter().all(|(origin, ranges)| ranges.iter().all(|range| self.has(origin, *range)))
+        other
+            .ranges
+            .iter()
+            .all(|(origin, ranges)| ranges.iter().all(|range| self.has(origin, *range)))
     }
 
     fn offset(&self) -> u64 {
@@ -217,7 +265,9 @@ impl SnapshotPosition<GtidPosition> for GtidBounds {
 
     fn sees(&self, step: &BinlogCommit) -> SnapshotVisibility {
         match step.gtid.as_ref().map(|gtid| (gtid, &self.before)) {
-            Some((gtid, Some(before))) if !before.has(&gtid.origin, (gtid.number, gtid.number)) => SnapshotVisibility::Unknown,
+            Some((gtid, Some(before))) if !before.has(&gtid.origin, (gtid.number, gtid.number)) => {
+                SnapshotVisibility::Unknown
+            }
             Some((_, None)) if step.offset > self.end => SnapshotVisibility::Invisible,
             Some(_) | None => SnapshotVisibility::Visible,
         }
@@ -236,10 +286,16 @@ mod tests {
     fn sets_merge_their_ranges_and_keep_tags_apart() {
         let mut set: GtidPosition = "a:1-3:5:t:1-2,\nb:7".parse().unwrap();
         let before = set.clone();
-        set.advance(&BinlogCommit { gtid: Some(Gtid { origin: "a".into(), server: None, number: 4 }), ..BinlogCommit::default() });
+        set.advance(&BinlogCommit {
+            gtid: Some(Gtid { origin: "a".into(), server: None, number: 4 }),
+            ..BinlogCommit::default()
+        });
         assert_eq!(set.without_last().unwrap().to_string(), before.to_string());
         assert_eq!(set.to_string(), "a:1-5,a:t:1-2,b:7-7");
         assert!(set.includes(&before) && !before.includes(&set));
-        assert_eq!(GtidPosition::default().to_string().parse::<GtidPosition>().unwrap(), GtidPosition::default());
+        assert_eq!(
+            GtidPosition::default().to_string().parse::<GtidPosition>().unwrap(),
+            GtidPosition::default()
+        );
     }
 }

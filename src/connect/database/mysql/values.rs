@@ -45,7 +45,8 @@ fn labels(list: &str) -> Vec<String> {
     let (mut labels, mut chars) = (Vec::new(), list.chars().peekable());
     while chars.find(|c| *c == '\'').is_some() {
         let mut label = String::new();
-        while let Some(c) = chars.next().filter(|c| *c != '\'' || chars.next_if_eq(&'\'').is_some()) {
+        while let Some(c) = chars.next().filter(|c| *c != '\'' || chars.next_if_eq(&'\'').is_some())
+        {
             label.push(match if c == '\\' { chars.next() } else { None } {
                 Some('n') => '\n',
                 Some('r') => '\r',
@@ -59,8 +60,10 @@ fn labels(list: &str) -> Vec<String> {
 
 /// How a column of a type such as `int unsigned` is read, and our type for it.
 fn classify(source_type: &str, charset: Option<&str>) -> (MySqlType, String) {
-    let (name, rest) = source_type.split_at(source_type.find(['(', ' ']).unwrap_or(source_type.len()));
-    let numbers: Vec<usize> = rest.split(['(', ',', ')']).filter_map(|number| number.parse().ok()).collect();
+    let (name, rest) =
+        source_type.split_at(source_type.find(['(', ' ']).unwrap_or(source_type.len()));
+    let numbers: Vec<usize> =
+        rest.split(['(', ',', ')']).filter_map(|number| number.parse().ok()).collect();
     let is_unsigned = rest.contains(" unsigned");
     let (kind, sql_type) = match (name, &numbers[..]) {
         ("tinyint" | "smallint" | "mediumint" | "int" | "bigint", _) => {
@@ -72,7 +75,9 @@ fn classify(source_type: &str, charset: Option<&str>) -> (MySqlType, String) {
             };
             (MySqlType::Number { is_unsigned }, sql_type)
         }
-        ("decimal", [digits, scale]) => return (MySqlType::Number { is_unsigned }, format!("numeric({digits}, {scale})")),
+        ("decimal", [digits, scale]) => {
+            return (MySqlType::Number { is_unsigned }, format!("numeric({digits}, {scale})"));
+        }
         ("float", _) => (MySqlType::Float, "float4"),
         ("double", _) => (MySqlType::Float, "float8"),
         ("bit", [1]) => (MySqlType::Bits, "bool"),
@@ -114,7 +119,9 @@ pub(super) fn column(name: &str, source_type: &str, charset: Option<String>) -> 
         MySqlType::Number { is_unsigned } if base != "decimal" => {
             (format!("{base}{}", if is_unsigned { " unsigned" } else { "" }), Vec::new())
         }
-        MySqlType::Text | MySqlType::Year | MySqlType::Bytes { length: 0 } => (base.to_owned(), Vec::new()),
+        MySqlType::Text | MySqlType::Year | MySqlType::Bytes { length: 0 } => {
+            (base.to_owned(), Vec::new())
+        }
         _ => (source_type.to_owned(), Vec::new()),
     };
     SourceColumn {
@@ -129,21 +136,31 @@ pub(super) fn column(name: &str, source_type: &str, charset: Option<String>) -> 
 }
 
 pub(super) fn kinds(columns: &[SourceColumn]) -> Vec<MySqlType> {
-    let kind = |column: &SourceColumn| match classify(&column.source_type, column.charset.as_deref()).0 {
-        MySqlType::Enum(_) if !column.labels.is_empty() => MySqlType::Enum(column.labels.clone()),
-        MySqlType::Set(_) if !column.labels.is_empty() => MySqlType::Set(column.labels.clone()),
-        kind => kind,
-    };
+    let kind =
+        |column: &SourceColumn| match classify(&column.source_type, column.charset.as_deref()).0 {
+            MySqlType::Enum(_) if !column.labels.is_empty() => {
+                MySqlType::Enum(column.labels.clone())
+            }
+            MySqlType::Set(_) if !column.labels.is_empty() => MySqlType::Set(column.labels.clone()),
+            kind => kind,
+        };
     columns.iter().map(kind).collect()
 }
 
 pub(super) fn undecodable(reason: impl std::fmt::Display) -> Error {
-    Error::user(SqlState::PROTOCOL_VIOLATION, format!("an event of the binary log cannot be decoded: {reason}"))
+    Error::user(
+        SqlState::PROTOCOL_VIOLATION,
+        format!("an event of the binary log cannot be decoded: {reason}"),
+    )
 }
 
 /// Bytes as hexadecimal digits.
 pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
+    bytes
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
+        .collect()
 }
 
 pub(super) fn uuid(bytes: [u8; 16]) -> String {
@@ -169,7 +186,17 @@ impl MySqlType {
         match (self, text) {
             (MySqlType::Timestamp, Some(text)) => push_value(out, Some(&[text, b"+00"].concat())),
             (MySqlType::Bytes { length }, Some(bytes)) => {
-                push_value(out, Some(format!("\\x{}{}", hex(bytes), "00".repeat(length.saturating_sub(bytes.len()))).as_bytes()));
+                push_value(
+                    out,
+                    Some(
+                        format!(
+                            "\\x{}{}",
+                            hex(bytes),
+                            "00".repeat(length.saturating_sub(bytes.len()))
+                        )
+                        .as_bytes(),
+                    ),
+                );
             }
             _ => push_value(out, text),
         }
@@ -188,11 +215,16 @@ impl MySqlType {
             return Ok(());
         }
         let is_unsigned = matches!(self, MySqlType::Number { is_unsigned: true });
-        let value = match row.parse::<BinlogValue<'_>>((stored, metadata, is_unsigned, false)).map_err(undecodable)? {
-            BinlogValue::Value(Value::Bytes(bytes)) if matches!(self, MySqlType::Text) => match charset {
-                Some(charset) => Value::Bytes(charset.decode(&bytes).into_bytes()),
-                None => Value::Bytes(bytes),
-            },
+        let value = match row
+            .parse::<BinlogValue<'_>>((stored, metadata, is_unsigned, false))
+            .map_err(undecodable)?
+        {
+            BinlogValue::Value(Value::Bytes(bytes)) if matches!(self, MySqlType::Text) => {
+                match charset {
+                    Some(charset) => Value::Bytes(charset.decode(&bytes).into_bytes()),
+                    None => Value::Bytes(bytes),
+                }
+            }
             BinlogValue::Value(value) => value,
             BinlogValue::Jsonb(document) => {
                 let mut text = String::new();
@@ -210,14 +242,26 @@ impl MySqlType {
     fn logged_text(&self, stored: ColumnType, value: Value) -> Option<Vec<u8>> {
         let text = match (self, value) {
             (MySqlType::Uuid, Value::Bytes(bytes)) => uuid(padded(&bytes)),
-            (MySqlType::Inet { length: 4 }, Value::Bytes(bytes)) => std::net::Ipv4Addr::from(padded::<4>(&bytes)).to_string(),
-            (MySqlType::Inet { .. }, Value::Bytes(bytes)) => std::net::Ipv6Addr::from(padded::<16>(&bytes)).to_string(),
-            (MySqlType::Timestamp, Value::Bytes(text)) if text.starts_with(b"0") => "0000-00-00 00:00:00".into(),
-            (MySqlType::Bits, Value::Bytes(bytes)) => bytes.iter().fold(0_u64, |bits, byte| bits << 8 | u64::from(*byte)).to_string(),
+            (MySqlType::Inet { length: 4 }, Value::Bytes(bytes)) => {
+                std::net::Ipv4Addr::from(padded::<4>(&bytes)).to_string()
+            }
+            (MySqlType::Inet { .. }, Value::Bytes(bytes)) => {
+                std::net::Ipv6Addr::from(padded::<16>(&bytes)).to_string()
+            }
+            (MySqlType::Timestamp, Value::Bytes(text)) if text.starts_with(b"0") => {
+                "0000-00-00 00:00:00".into()
+            }
+            (MySqlType::Bits, Value::Bytes(bytes)) => {
+                bytes.iter().fold(0_u64, |bits, byte| bits << 8 | u64::from(*byte)).to_string()
+            }
             (MySqlType::Year, Value::Bytes(year)) if year == b"1900" => "0".into(),
-            (MySqlType::Enum(labels), Value::Int(number)) => labels.get((number as usize).wrapping_sub(1)).cloned().unwrap_or_default(),
+            (MySqlType::Enum(labels), Value::Int(number)) => {
+                labels.get((number as usize).wrapping_sub(1)).cloned().unwrap_or_default()
+            }
             (MySqlType::Set(labels), Value::Bytes(bits)) => {
-                let members = labels.iter().enumerate().filter(|(at, _)| bits.get(at / 8).is_some_and(|byte| byte >> (at % 8) & 1 == 1));
+                let members = labels.iter().enumerate().filter(|(at, _)| {
+                    bits.get(at / 8).is_some_and(|byte| byte >> (at % 8) & 1 == 1)
+                });
                 members.map(|(_, label)| label.as_str()).collect::<Vec<_>>().join(",")
             }
             (MySqlType::Timestamp, Value::Bytes(text)) => {
@@ -228,16 +272,22 @@ impl MySqlType {
             }
             (_, Value::Bytes(bytes)) => return Some(bytes),
             // The library does not extend the sign of three bytes.
-            (MySqlType::Number { is_unsigned: false }, Value::Int(number)) if stored == ColumnType::MYSQL_TYPE_INT24 => {
+            (MySqlType::Number { is_unsigned: false }, Value::Int(number))
+                if stored == ColumnType::MYSQL_TYPE_INT24 =>
+            {
                 (number << 40 >> 40).to_string()
             }
             (_, Value::Int(number)) => number.to_string(),
             (_, Value::UInt(number)) => number.to_string(),
             (_, Value::Float(number)) => format!("{:e}", f64::from(number)),
             (_, Value::Double(number)) => format!("{number:e}"),
-            (_, Value::Date(year, month, day, ..)) if stored == ColumnType::MYSQL_TYPE_NEWDATE => format!("{year:04}-{month:02}-{day:02}"),
+            (_, Value::Date(year, month, day, ..)) if stored == ColumnType::MYSQL_TYPE_NEWDATE => {
+                format!("{year:04}-{month:02}-{day:02}")
+            }
             (_, Value::Date(year, month, day, hour, minute, second, micros)) => {
-                format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{micros:06}")
+                format!(
+                    "{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{micros:06}"
+                )
             }
             (_, Value::NULL | Value::Time(..)) => return None,
         };
@@ -248,11 +298,21 @@ impl MySqlType {
 /// A TIME value: one signed big-endian number with the fraction in its last bytes. The library misreads negative ones with one or two digits.
 fn time(digits: u8, row: &mut ParseBuf<'_>) -> Result<String> {
     let fraction_bytes = u32::from(digits.min(6).div_ceil(2));
-    let bytes = row.checked_eat(3 + fraction_bytes as usize).ok_or_else(|| undecodable("a TIME value ends too early"))?;
-    let signed = bytes.iter().fold(0_i64, |all, byte| all << 8 | i64::from(*byte)) - (0x80_0000 << (8 * fraction_bytes));
-    let (clock, fraction) = (signed.abs() >> (8 * fraction_bytes), signed.abs() & ((1 << (8 * fraction_bytes)) - 1));
-    let (sign, micros) = (if signed < 0 { "-" } else { "" }, fraction * 100_i64.pow(3 - fraction_bytes));
-    Ok(format!("{sign}{:02}:{:02}:{:02}.{micros:06}", clock >> 12 & 1023, clock >> 6 & 63, clock & 63))
+    let bytes = row
+        .checked_eat(3 + fraction_bytes as usize)
+        .ok_or_else(|| undecodable("a TIME value ends too early"))?;
+    let signed = bytes.iter().fold(0_i64, |all, byte| all << 8 | i64::from(*byte))
+        - (0x80_0000 << (8 * fraction_bytes));
+    let (clock, fraction) =
+        (signed.abs() >> (8 * fraction_bytes), signed.abs() & ((1 << (8 * fraction_bytes)) - 1));
+    let (sign, micros) =
+        (if signed < 0 { "-" } else { "" }, fraction * 100_i64.pow(3 - fraction_bytes));
+    Ok(format!(
+        "{sign}{:02}:{:02}:{:02}.{micros:06}",
+        clock >> 12 & 1023,
+        clock >> 6 & 63,
+        clock & 63
+    ))
 }
 
 /// A document as MySQL prints it. MySQL nests at most 100 deep.
@@ -282,7 +342,9 @@ fn write_json(document: &JsonDom, out: &mut String) {
         JsonDom::Scalar(JsonScalar::DateTime(time)) => string(format!("{time:.6}").into()),
         JsonDom::Scalar(JsonScalar::Opaque(opaque)) => string(opaque.to_string().into()),
         JsonDom::Scalar(JsonScalar::Number(JsonNumber::Decimal(number))) => number.to_string(),
-        JsonDom::Scalar(JsonScalar::Number(JsonNumber::Double(number))) if number.abs() >= 1e15 => format!("{number:e}"),
+        JsonDom::Scalar(JsonScalar::Number(JsonNumber::Double(number))) if number.abs() >= 1e15 => {
+            format!("{number:e}")
+        }
         JsonDom::Scalar(JsonScalar::Number(JsonNumber::Double(number))) => format!("{number:?}"),
         JsonDom::Scalar(JsonScalar::Number(JsonNumber::Int(number))) => number.to_string(),
         JsonDom::Scalar(JsonScalar::Number(JsonNumber::Uint(number))) => number.to_string(),

@@ -4,7 +4,9 @@
 
 use super::publication::PublicationMembership;
 use super::{PostgresSource, literal};
-use crate::database::cdc::contract::{SourceColumn, StoragePart, UpstreamCatalog, UpstreamTable, not_ready};
+use crate::database::cdc::contract::{
+    SourceColumn, StoragePart, UpstreamCatalog, UpstreamTable, not_ready,
+};
 use crate::database::login::DatabaseDialect::Postgres;
 use crate::database::{TableName, TextRows, field, first};
 use async_trait::async_trait;
@@ -51,9 +53,11 @@ fn sql_type(name: &str, modifier: i64) -> String {
         "bpchar" if modifier >= 0 => format!("char({})", modifier - 4),
         "vector" if modifier > 0 => format!("vector({modifier})"),
         "vector" => name.into(),
-        "json" | "timetz" | "int4range" | "int8range" | "numrange" | "daterange" | "tsrange" | "tstzrange" => name.into(),
+        "json" | "timetz" | "int4range" | "int8range" | "numrange" | "daterange" | "tsrange"
+        | "tstzrange" => name.into(),
         "oid" => "int8".into(),
-        "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "bytea" | "jsonb" | "uuid" | "inet" | "cidr" => name.into(),
+        "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "bytea" | "jsonb" | "uuid"
+        | "inet" | "cidr" => name.into(),
         "date" | "time" | "timestamp" | "timestamptz" | "interval" => name.into(),
         _ => "text".into(),
     }
@@ -106,7 +110,10 @@ impl PostgresSource {
         for child in &table.children {
             let membership = self.membership(child).await?;
             if membership.row_filter != table.filter {
-                return Ok(Err(not_ready(format!("table {child} or its parent has a row filter"), "Publish both without one.")));
+                return Ok(Err(not_ready(
+                    format!("table {child} or its parent has a row filter"),
+                    "Publish both without one.",
+                )));
             }
             if let Err(error) = membership.check(child, &self.options.publication, false) {
                 return Ok(Err(error));
@@ -119,14 +126,21 @@ impl PostgresSource {
 
 /// A key is unique only within one table, so a parent with children is captured as a table without a key.
 fn check_inheritance(table: &UpstreamTable, leaves: &TextRows) -> Result<()> {
-    let lacking =
-        Vec::from_iter(leaves.iter().filter(|leaf| !table.children.is_empty() && field(leaf, 1) != "f").map(|leaf| field(leaf, 0)));
+    let lacking = Vec::from_iter(
+        leaves
+            .iter()
+            .filter(|leaf| !table.children.is_empty() && field(leaf, 1) != "f")
+            .map(|leaf| field(leaf, 0)),
+    );
     if lacking.is_empty() {
         return Ok(());
     }
     Err(not_ready(
         format!("table {} has inheritance children, so no key identifies its rows", table.name),
-        format!("Set REPLICA IDENTITY FULL on {}, or leave the children out with the table option inherit = 'false'.", lacking.join(", ")),
+        format!(
+            "Set REPLICA IDENTITY FULL on {}, or leave the children out with the table option inherit = 'false'.",
+            lacking.join(", ")
+        ),
     ))
 }
 
@@ -140,11 +154,17 @@ fn check_leaves(leaves: &TextRows, root_identity: &str, has_key: bool) -> Result
                 "Capture a logged table.",
             ));
         }
-        if identity != "f" && !(has_key && identity != "n" && (identity == "i") == (root_identity == "i")) {
-            let message = format!("table {name} has no replica identity; publishing it would make UPDATE and DELETE fail at the source");
+        if identity != "f"
+            && !(has_key && identity != "n" && (identity == "i") == (root_identity == "i"))
+        {
+            let message = format!(
+                "table {name} has no replica identity; publishing it would make UPDATE and DELETE fail at the source"
+            );
             return Err(not_ready(
                 message,
-                format!("Give it a primary key that is not deferrable, or run ALTER TABLE {name} REPLICA IDENTITY FULL."),
+                format!(
+                    "Give it a primary key that is not deferrable, or run ALTER TABLE {name} REPLICA IDENTITY FULL."
+                ),
             ));
         }
     }
@@ -152,7 +172,10 @@ fn check_leaves(leaves: &TextRows, root_identity: &str, has_key: bool) -> Result
 }
 
 /// Columns and key.
-fn columns(attributes: &TextRows, membership: &PublicationMembership) -> (Vec<SourceColumn>, Vec<String>) {
+fn columns(
+    attributes: &TextRows,
+    membership: &PublicationMembership,
+) -> (Vec<SourceColumn>, Vec<String>) {
     let column = |row: &Vec<Option<String>>| {
         let element = sql_type(field(row, 2), field(row, 3).parse().unwrap_or(-1));
         let sql_type = match field(row, 4) {
@@ -175,19 +198,29 @@ fn columns(attributes: &TextRows, membership: &PublicationMembership) -> (Vec<So
             ..SourceColumn::default()
         }
     };
-    let mut key: Vec<(u32, String)> =
-        attributes.iter().filter_map(|row| Some((field(row, 7).parse().ok()?, field(row, 0).to_owned()))).collect();
+    let mut key: Vec<(u32, String)> = attributes
+        .iter()
+        .filter_map(|row| Some((field(row, 7).parse().ok()?, field(row, 0).to_owned())))
+        .collect();
     key.sort();
     let is_logged = |row: &&Vec<Option<String>>| match &membership.column_list {
         Some(listed) => listed.iter().any(|number| number == field(row, 6)),
         None => field(row, 5).is_empty() || field(row, 5) == "s" && membership.has_stored_columns,
     };
-    (attributes.iter().filter(is_logged).map(column).collect(), key.into_iter().map(|(_, name)| name).collect())
+    (
+        attributes.iter().filter(is_logged).map(column).collect(),
+        key.into_iter().map(|(_, name)| name).collect(),
+    )
 }
 
 #[async_trait]
 impl UpstreamCatalog for PostgresSource {
-    async fn describe(&mut self, table: &TableName, is_attached: bool, inherits: bool) -> Result<Result<UpstreamTable>> {
+    async fn describe(
+        &mut self,
+        table: &TableName,
+        is_attached: bool,
+        inherits: bool,
+    ) -> Result<Result<UpstreamTable>> {
         // Renaming a table renames its row type. Changes made under another name were not applied.
         let sql = format!(
             "SELECT c.oid, c.relkind, c.relreplident, t.xmin, c.relnatts, (SELECT oid FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p'),
@@ -198,49 +231,93 @@ impl UpstreamCatalog for PostgresSource {
         let class = self.client.query(&sql).await?;
         let (oid, kind) = (first(&class, 0), first(&class, 1));
         if class.is_empty() {
-            let error = Error::user(SqlState::UNDEFINED_TABLE, format!("table {} does not exist at the source", Postgres.table(table)));
+            let error = Error::user(
+                SqlState::UNDEFINED_TABLE,
+                format!("table {} does not exist at the source", Postgres.table(table)),
+            );
             return Ok(Err(error));
         }
         if !matches!(kind, "r" | "p") {
-            return Ok(Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{table} is not a table, so its changes are not in the WAL"))));
+            return Ok(Err(Error::user(
+                SqlState::WRONG_OBJECT_TYPE,
+                format!("{table} is not a table, so its changes are not in the WAL"),
+            )));
         }
-        let (attributes, leaves, membership) =
-            (self.attributes(oid).await?, self.leaves(oid, inherits).await?, self.membership(table).await?);
+        let (attributes, leaves, membership) = (
+            self.attributes(oid).await?,
+            self.leaves(oid, inherits).await?,
+            self.membership(table).await?,
+        );
         let (columns, key) = columns(&attributes, &membership);
         let is_full = leaves.iter().any(|leaf| field(leaf, 1) == "f");
-        let is_needed = |name: &str| key.iter().any(|column| column == name) || is_full && self.client.version >= 18;
-        let unlogged =
-            attributes.iter().map(|row| field(row, 0)).find(|name| is_needed(name) && columns.iter().all(|column| column.name != *name));
+        let is_needed = |name: &str| {
+            key.iter().any(|column| column == name) || is_full && self.client.version >= 18
+        };
+        let unlogged = attributes
+            .iter()
+            .map(|row| field(row, 0))
+            .find(|name| is_needed(name) && columns.iter().all(|column| column.name != *name));
         let check = || {
             check_leaves(&leaves, first(&class, 2), !key.is_empty())?;
             if let Some(name) = unlogged {
-                let message = format!("the replica identity of table {table} has the column \"{name}\", which is not published");
-                return Err(not_ready(message, "Publish it, or use a replica identity without it."));
+                let message = format!(
+                    "the replica identity of table {table} has the column \"{name}\", which is not published"
+                );
+                return Err(not_ready(
+                    message,
+                    "Publish it, or use a replica identity without it.",
+                ));
             }
-            if is_attached { membership.check(table, &self.options.publication, kind == "p") } else { Ok(()) }
+            if is_attached {
+                membership.check(table, &self.options.publication, kind == "p")
+            } else {
+                Ok(())
+            }
         };
         let shape = columns.iter().map(|column| format!("{} {}", column.name, column.source_type));
         let numbers = attributes.iter().map(|row| field(row, 6).to_owned());
-        let layout: Vec<String> =
-            shape.chain(numbers).chain(leaves.iter().map(|leaf| format!("{}:{}", field(leaf, 4), field(leaf, 5)))).collect();
+        let layout: Vec<String> = shape
+            .chain(numbers)
+            .chain(leaves.iter().map(|leaf| format!("{}:{}", field(leaf, 4), field(leaf, 5))))
+            .collect();
         let checked = check();
         let children = leaves.iter().filter(|leaf| kind == "r" && field(leaf, 4) != oid);
-        let children = Vec::from_iter(children.map(|leaf| TableName { schema: field(leaf, 9).into(), name: field(leaf, 10).into() }));
+        let children =
+            Vec::from_iter(children.map(|leaf| TableName {
+                schema: field(leaf, 9).into(),
+                name: field(leaf, 10).into(),
+            }));
         let part = |leaf: &[_]| StoragePart {
             version: [field(leaf, 5), field(leaf, 7)].concat(),
             is_logged: field(leaf, 8) == "t",
-            attached_by: field(leaf, 7).split(' ').filter_map(|xid| xid.parse().ok()).max().filter(|_| field(leaf, 4) == field(leaf, 5)),
+            attached_by: field(leaf, 7)
+                .split(' ')
+                .filter_map(|xid| xid.parse().ok())
+                .max()
+                .filter(|_| field(leaf, 4) == field(leaf, 5)),
         };
         let mut found = UpstreamTable {
             name: table.clone(),
             oid: oid.parse().ok(),
-            last_number: columns.iter().map(|column| column.number).chain(first(&class, 4).parse()).max().unwrap_or(0),
+            last_number: columns
+                .iter()
+                .map(|column| column.number)
+                .chain(first(&class, 4).parse())
+                .max()
+                .unwrap_or(0),
             has_hidden_columns: first(&class, 6) != "t",
             is_partitioned: kind == "p",
             identity: format!("{oid} {}", membership.identity),
             version: format!("{} {}", first(&class, 3), first(&class, 5)),
-            layout: format!("{:x} {}", xxhash_rust::xxh3::xxh3_64(layout.join("\0").as_bytes()), first(&class, 3)),
-            estimated_rows: leaves.iter().filter_map(|leaf| field(leaf, 6).parse::<u64>().ok()).reduce(|all, rows| all + rows),
+            layout: format!(
+                "{:x} {}",
+                xxhash_rust::xxh3::xxh3_64(layout.join("\0").as_bytes()),
+                first(&class, 3)
+            ),
+            estimated_rows: leaves
+                .iter()
+                .filter_map(|leaf| field(leaf, 6).parse::<u64>().ok())
+                .reduce(|all, rows| all + rows),
             parts: leaves.iter().map(|leaf| (field(leaf, 4).to_owned(), part(leaf))).collect(),
             filter: membership.row_filter,
             key: if children.is_empty() { key } else { Vec::new() },
@@ -249,7 +326,10 @@ impl UpstreamCatalog for PostgresSource {
             ..UpstreamTable::default()
         };
         let published = self.check_children(&mut found).await?;
-        Ok(check_inheritance(&found, &leaves).and(checked).and(if is_attached { published } else { Ok(()) }).map(|()| found))
+        Ok(check_inheritance(&found, &leaves)
+            .and(checked)
+            .and(if is_attached { published } else { Ok(()) })
+            .map(|()| found))
     }
 
     async fn tables(&mut self, schema: &str) -> Result<Vec<String>> {
@@ -260,7 +340,10 @@ impl UpstreamCatalog for PostgresSource {
         );
         let rows = self.client.query(&sql).await?;
         if rows.is_empty() {
-            return Err(Error::user(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{schema}\" does not exist at the source")));
+            return Err(Error::user(
+                SqlState::INVALID_SCHEMA_NAME,
+                format!("schema \"{schema}\" does not exist at the source"),
+            ));
         }
         Ok(rows.into_iter().flatten().flatten().collect())
     }

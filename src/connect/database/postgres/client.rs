@@ -73,7 +73,8 @@ pub(super) fn malformed(what: &str) -> Error {
 
 /// Takes the first bytes of a message.
 pub(super) fn take<const N: usize>(body: &mut &[u8]) -> Result<[u8; N]> {
-    let (first, rest) = body.split_first_chunk().ok_or_else(|| malformed("a message that ends too early"))?;
+    let (first, rest) =
+        body.split_first_chunk().ok_or_else(|| malformed("a message that ends too early"))?;
     *body = rest;
     Ok(*first)
 }
@@ -88,8 +89,14 @@ pub(super) fn take_text(body: &mut &[u8]) -> Result<String> {
 
 /// An ErrorResponse, with the server's SQLSTATE.
 pub(super) fn server_error(body: &[u8]) -> Error {
-    let field = |code: u8| body.split(|b| *b == 0).find_map(|field| field.strip_prefix(&[code])).map(String::from_utf8_lossy);
-    let detail = field(b'D').map(|detail| format!(" ({})", detail.trim_end_matches('.'))).unwrap_or_default();
+    let field = |code: u8| {
+        body.split(|b| *b == 0)
+            .find_map(|field| field.strip_prefix(&[code]))
+            .map(String::from_utf8_lossy)
+    };
+    let detail = field(b'D')
+        .map(|detail| format!(" ({})", detail.trim_end_matches('.')))
+        .unwrap_or_default();
     let message = format!("PostgreSQL: {}{detail}", field(b'M').unwrap_or_default());
     let error = Error::user(SqlState::of_code(&field(b'C').unwrap_or_default()), message);
     field(b'H').into_iter().fold(error, Error::with_hint)
@@ -100,7 +107,9 @@ impl BackendReader {
     pub async fn next(&mut self) -> Result<(u8, &[u8])> {
         loop {
             let unread = &self.buffer[self.at..];
-            let length = unread.get(1..5).map_or(4, |bytes| u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize);
+            let length = unread.get(1..5).map_or(4, |bytes| {
+                u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize
+            });
             if !(4..=self.max_bytes).contains(&length) {
                 return Err(malformed("a message with an invalid length"));
             }
@@ -115,9 +124,9 @@ impl BackendReader {
             self.buffer.reserve(wanted - self.buffer.len());
             let reading = self.stream.read_buf(&mut self.buffer);
             let read = match self.timeout {
-                Some(limit) => {
-                    clock::timeout(limit, reading).await.ok_or_else(|| lost(format_args!("no answer for {} s", limit.as_secs())))?
-                }
+                Some(limit) => clock::timeout(limit, reading)
+                    .await
+                    .ok_or_else(|| lost(format_args!("no answer for {} s", limit.as_secs())))?,
                 None => reading.await,
             };
             if read.map_err(lost)? == 0 {
@@ -129,9 +138,16 @@ impl BackendReader {
 
 impl FrontendWriter {
     /// Sends a message. The startup message has no type.
-    pub async fn send(&mut self, kind: Option<u8>, parts: &[&[u8]], timeout: Duration) -> Result<()> {
+    pub async fn send(
+        &mut self,
+        kind: Option<u8>,
+        parts: &[&[u8]],
+        timeout: Duration,
+    ) -> Result<()> {
         let length = i32::try_from(parts.iter().map(|part| part.len()).sum::<usize>() + 4);
-        let length = length.map_err(|_| Error::user(SqlState::LIMIT_EXCEEDED, "a statement is too long for PostgreSQL"))?;
+        let length = length.map_err(|_| {
+            Error::user(SqlState::LIMIT_EXCEEDED, "a statement is too long for PostgreSQL")
+        })?;
         let mut message = Vec::from_iter(kind);
         message.extend(length.to_be_bytes());
         parts.iter().for_each(|part| message.extend_from_slice(part));
@@ -139,7 +155,10 @@ impl FrontendWriter {
             self.0.write_all(&message).await?;
             self.0.flush().await
         };
-        clock::timeout(timeout, writing).await.ok_or_else(|| lost("timeout while sending"))?.map_err(lost)
+        clock::timeout(timeout, writing)
+            .await
+            .ok_or_else(|| lost("timeout while sending"))?
+            .map_err(lost)
     }
 }
 
@@ -147,7 +166,10 @@ impl PostgresClient {
     /// Logs in. `is_replication`: as a client of logical replication.
     pub async fn connect(login: &DatabaseLogin, is_replication: bool) -> Result<Self> {
         let mut client = Self::connect_unconfigured(login, is_replication).await?;
-        let settings: String = SETTINGS[STARTUP_SETTINGS..].iter().map(|(name, value)| format!("SET {name} = '{value}';")).collect();
+        let settings: String = SETTINGS[STARTUP_SETTINGS..]
+            .iter()
+            .map(|(name, value)| format!("SET {name} = '{value}';"))
+            .collect();
         client.query(&settings).await?;
         Ok(client)
     }
@@ -163,17 +185,21 @@ impl PostgresClient {
                 max_bytes: MAX_LOGIN_MESSAGE_BYTES,
                 timeout: Some(login.timeout),
             };
-            let mut client = PostgresClient { messages, requests: FrontendWriter(writing), version: 0 };
+            let mut client =
+                PostgresClient { messages, requests: FrontendWriter(writing), version: 0 };
             client.log_in(login, is_replication).await?;
             client.messages.max_bytes = MAX_MESSAGE_BYTES;
             Ok(client)
         };
-        clock::timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|| Err(login.unreachable("timeout")))
+        clock::timeout(CONNECT_TIMEOUT, connecting)
+            .await
+            .unwrap_or_else(|| Err(login.unreachable("timeout")))
     }
 
     async fn open(login: &DatabaseLogin) -> Result<Box<dyn PostgresSocket>> {
         let failed = |error: std::io::Error| login.unreachable(error);
-        let mut socket = TcpStream::connect((login.host.as_str(), login.port)).await.map_err(failed)?;
+        let mut socket =
+            TcpStream::connect((login.host.as_str(), login.port)).await.map_err(failed)?;
         socket.set_nodelay(true).map_err(failed)?;
         socket2::SockRef::from(&socket)
             .set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(Duration::from_secs(30)))
@@ -184,11 +210,18 @@ impl PostgresClient {
         socket.write_all(&SSL_REQUEST).await.map_err(failed)?;
         match socket.read_u8().await.map_err(failed)? {
             b'S' => {
-                let secured = crate::tls::handshake(login.certificates.config(login.tls)?, &login.host, socket).await;
+                let secured = crate::tls::handshake(
+                    login.certificates.config(login.tls)?,
+                    &login.host,
+                    socket,
+                )
+                .await;
                 Ok(Box::new(secured.map_err(|e| login.unreachable(e))?))
             }
             b'N' if login.tls == TlsMode::Preferred => Ok(Box::new(socket)),
-            b'N' => Err(login.unreachable("the server does not support TLS, and ssl.mode requires it")),
+            b'N' => {
+                Err(login.unreachable("the server does not support TLS, and ssl.mode requires it"))
+            }
             _ => Err(malformed("an unknown answer to the request for TLS")),
         }
     }
@@ -197,9 +230,13 @@ impl PostgresClient {
         let own = [("user", login.user.as_str()), ("database", &login.database)]
             .into_iter()
             .chain(is_replication.then_some(("replication", "database")));
-        let parameters: String =
-            own.chain(SETTINGS[..STARTUP_SETTINGS].iter().copied()).map(|(name, value)| format!("{name}\0{value}\0")).collect();
-        self.requests.send(None, &[&PROTOCOL_3, parameters.as_bytes(), b"\0"], CONNECT_TIMEOUT).await?;
+        let parameters: String = own
+            .chain(SETTINGS[..STARTUP_SETTINGS].iter().copied())
+            .map(|(name, value)| format!("{name}\0{value}\0"))
+            .collect();
+        self.requests
+            .send(None, &[&PROTOCOL_3, parameters.as_bytes(), b"\0"], CONNECT_TIMEOUT)
+            .await?;
         let (password, mut scram) = (login.password.as_bytes(), None::<ScramSha256>);
         let refused = |error: std::io::Error| login.unreachable(format_args!("SCRAM: {error}"));
         loop {
@@ -208,19 +245,38 @@ impl PostgresClient {
                 b'E' => return Err(server_error(body)),
                 b'Z' => return Ok(()),
                 b'S' if take_text(&mut body)? == "server_version" => {
-                    self.version =
-                        take_text(&mut body)?.split(|c: char| !c.is_ascii_digit()).next().and_then(|major| major.parse().ok()).unwrap_or(0);
+                    self.version = take_text(&mut body)?
+                        .split(|c: char| !c.is_ascii_digit())
+                        .next()
+                        .and_then(|major| major.parse().ok())
+                        .unwrap_or(0);
                     continue;
                 }
                 b'R' => match (u32::from_be_bytes(take(&mut body)?), &mut scram) {
                     (0, None) => continue,
                     (3, None) => [password, b"\0"].concat(),
-                    (5, None) => format!("{}\0", md5_hash(login.user.as_bytes(), password, take(&mut body)?)).into_bytes(),
-                    (10, None) if body.split(|b| *b == 0).any(|name| name == SCRAM_SHA_256.as_bytes()) => {
-                        let first = scram.insert(ScramSha256::new(password, ChannelBinding::unsupported())).message();
-                        [SCRAM_SHA_256.as_bytes(), b"\0", &(first.len() as u32).to_be_bytes(), first].concat()
+                    (5, None) => {
+                        format!("{}\0", md5_hash(login.user.as_bytes(), password, take(&mut body)?))
+                            .into_bytes()
                     }
-                    (11, Some(exchange)) => exchange.update(body).map(|()| exchange.message().to_vec()).map_err(refused)?,
+                    (10, None)
+                        if body.split(|b| *b == 0).any(|name| name == SCRAM_SHA_256.as_bytes()) =>
+                    {
+                        let first = scram
+                            .insert(ScramSha256::new(password, ChannelBinding::unsupported()))
+                            .message();
+                        [
+                            SCRAM_SHA_256.as_bytes(),
+                            b"\0",
+                            &(first.len() as u32).to_be_bytes(),
+                            first,
+                        ]
+                        .concat()
+                    }
+                    (11, Some(exchange)) => exchange
+                        .update(body)
+                        .map(|()| exchange.message().to_vec())
+                        .map_err(refused)?,
                     (12, Some(exchange)) => {
                         exchange.finish(body).map_err(refused)?;
                         scram = None;
@@ -240,7 +296,13 @@ impl PostgresClient {
 
     /// Sends statements. Read their rows with [`PostgresClient::next_row`].
     pub(super) async fn start(&mut self, sql: &str) -> Result<()> {
-        self.requests.send(Some(b'Q'), &[sql.as_bytes(), b"\0"], self.messages.timeout.unwrap_or(CONNECT_TIMEOUT)).await
+        self.requests
+            .send(
+                Some(b'Q'),
+                &[sql.as_bytes(), b"\0"],
+                self.messages.timeout.unwrap_or(CONNECT_TIMEOUT),
+            )
+            .await
     }
 
     /// Gives the next row's values to `take`, in the format of [`eddyline_formats::changes`]. `false`: the statements are over.
@@ -274,7 +336,9 @@ impl PostgresClient {
 pub(super) fn texts(mut values: &[u8]) -> Result<Vec<Option<String>>> {
     let mut row = Vec::new();
     while !values.is_empty() {
-        row.push(next_value(&mut values)?.text().map(|text| String::from_utf8_lossy(text).into_owned()));
+        row.push(
+            next_value(&mut values)?.text().map(|text| String::from_utf8_lossy(text).into_owned()),
+        );
     }
     Ok(row)
 }

@@ -11,7 +11,9 @@ mod replication;
 
 pub(super) use client::PostgresClient;
 
-use super::cdc::contract::{CdcDatabase, CdcPacket, LogStart, OpenLog, ReplicationLag, SnapshotRows, UpstreamTable};
+use super::cdc::contract::{
+    CdcDatabase, CdcPacket, LogStart, OpenLog, ReplicationLag, SnapshotRows, UpstreamTable,
+};
 use super::cdc::options::CdcSourceOptions;
 use super::cdc::spool::PACKET_BYTES;
 use super::first;
@@ -43,7 +45,11 @@ fn literal(text: &str) -> String {
 
 /// A table in SQL, with the tables that inherit from it only if they are captured.
 fn only(table: &UpstreamTable) -> String {
-    format!("{}{}", if table.is_partitioned || !table.children.is_empty() { "" } else { "ONLY " }, Postgres.table(&table.name))
+    format!(
+        "{}{}",
+        if table.is_partitioned || !table.children.is_empty() { "" } else { "ONLY " },
+        Postgres.table(&table.name)
+    )
 }
 
 /// A connection to the database that is captured.
@@ -65,7 +71,11 @@ impl PostgresSource {
 
     /// The statement that starts a snapshot. ROLLBACK outside a transaction would write a warning into the server's log.
     fn begin_statement(&mut self) -> &'static str {
-        if std::mem::replace(&mut self.is_in_snapshot, true) { BEGIN } else { BEGIN.trim_start_matches("ROLLBACK;") }
+        if std::mem::replace(&mut self.is_in_snapshot, true) {
+            BEGIN
+        } else {
+            BEGIN.trim_start_matches("ROLLBACK;")
+        }
     }
 
     /// The condition for the rows of some partitions, in a form that lets the server skip the others.
@@ -74,7 +84,10 @@ impl PostgresSource {
         let sql = format!(
             "SELECT string_agg(coalesce(pg_get_partition_constraintdef(part), 'true'), ' OR ') FROM unnest(ARRAY[{oids}]::oid[]) part"
         );
-        Ok(format!("({}) AND tableoid = ANY (ARRAY[{oids}]::oid[])", first(&self.client.query(&sql).await?, 0)))
+        Ok(format!(
+            "({}) AND tableoid = ANY (ARRAY[{oids}]::oid[])",
+            first(&self.client.query(&sql).await?, 0)
+        ))
     }
 }
 
@@ -84,11 +97,16 @@ fn select(table: &UpstreamTable, rows: &SnapshotRows<'_>, filter: &str) -> Strin
     let condition = match rows {
         SnapshotRows::All => String::new(),
         SnapshotRows::After([], limit) => format!("ORDER BY {key} LIMIT {limit}"),
-        SnapshotRows::After(after, limit) => format!("AND ({key}) > ({}) ORDER BY {key} LIMIT {limit}", after.join(", ")),
+        SnapshotRows::After(after, limit) => {
+            format!("AND ({key}) > ({}) ORDER BY {key} LIMIT {limit}", after.join(", "))
+        }
         SnapshotRows::Keys(keys) => {
             let values = |values: &super::cdc::contract::UpstreamKey| {
-                let values: Vec<String> =
-                    table.key.iter().map(|name| values.get(name).map_or("NULL".into(), |value| literal(value))).collect();
+                let values: Vec<String> = table
+                    .key
+                    .iter()
+                    .map(|name| values.get(name).map_or("NULL".into(), |value| literal(value)))
+                    .collect();
                 format!("({})", values.join(", "))
             };
             format!("AND ({key}) IN ({})", keys.iter().map(values).collect::<Vec<_>>().join(", "))
@@ -110,7 +128,13 @@ impl CdcDatabase for PostgresSource {
 
     async fn connect(options: &Arc<CdcSourceOptions>) -> Result<Self> {
         let (client, is_standby) = Self::session(options).await?;
-        Ok(PostgresSource { options: options.clone(), client, is_standby, is_in_snapshot: false, second: None })
+        Ok(PostgresSource {
+            options: options.clone(),
+            client,
+            is_standby,
+            is_in_snapshot: false,
+            second: None,
+        })
     }
 
     async fn open_log(
@@ -123,7 +147,10 @@ impl CdcDatabase for PostgresSource {
     }
 
     async fn begin(&mut self) -> Result<XidSnapshot> {
-        let sql = format!("{}; SELECT pg_current_snapshot(), {WAL_END}, {WAL_FLUSHED}", self.begin_statement());
+        let sql = format!(
+            "{}; SELECT pg_current_snapshot(), {WAL_END}, {WAL_FLUSHED}",
+            self.begin_statement()
+        );
         let rows = self.client.query(&sql).await?;
         let end: Lsn = first(&rows, 1).parse()?;
         if first(&rows, 2).parse::<Lsn>()? < end {
@@ -137,7 +164,12 @@ impl CdcDatabase for PostgresSource {
         XidSnapshot::new(first(&rows, 0), end)
     }
 
-    async fn read(&mut self, table: &UpstreamTable, rows: SnapshotRows<'_>, out: mpsc::Sender<CdcPacket>) -> Result<Vec<String>> {
+    async fn read(
+        &mut self,
+        table: &UpstreamTable,
+        rows: SnapshotRows<'_>,
+        out: mpsc::Sender<CdcPacket>,
+    ) -> Result<Vec<String>> {
         let header = header(table.columns.iter().map(|column| &column.name));
         let empty = || {
             let mut bytes = Vec::with_capacity(PACKET_BYTES + (4 << 10));
@@ -146,11 +178,25 @@ impl CdcDatabase for PostgresSource {
         };
         let (mut packet, mut last_row) = (empty(), Vec::new());
         let is_whole = table.selected_parts.is_empty() || matches!(rows, SnapshotRows::Keys(_));
-        let mut filter = if is_whole { "true".to_owned() } else { self.partition_filter(&table.selected_parts).await? };
+        let mut filter = if is_whole {
+            "true".to_owned()
+        } else {
+            self.partition_filter(&table.selected_parts).await?
+        };
         if let Some(oid) = &table.filter {
-            let text = self.client.query(&format!("SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel WHERE oid = {oid}")).await?;
-            filter +=
-                &format!(" AND ({})", text.concat().pop().flatten().ok_or_else(|| Error::unavailable("the publication was changed"))?);
+            let text = self
+                .client
+                .query(&format!(
+                    "SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel WHERE oid = {oid}"
+                ))
+                .await?;
+            filter += &format!(
+                " AND ({})",
+                text.concat()
+                    .pop()
+                    .flatten()
+                    .ok_or_else(|| Error::unavailable("the publication was changed"))?
+            );
         }
         self.client.start(&select(table, &rows, &filter)).await?;
         loop {
@@ -163,12 +209,18 @@ impl CdcDatabase for PostgresSource {
             });
             let has_row = has_row.await?;
             if packet.bytes.len() >= PACKET_BYTES || !has_row && packet.rows > 0 {
-                out.send(std::mem::replace(&mut packet, empty())).await.map_err(|_| Error::cancelled("the snapshot was cancelled"))?;
+                out.send(std::mem::replace(&mut packet, empty()))
+                    .await
+                    .map_err(|_| Error::cancelled("the snapshot was cancelled"))?;
             }
             if !has_row {
                 let last_row = client::texts(&last_row)?;
-                let value =
-                    |name: &String| last_row.get(table.columns.iter().position(|column| column.name == *name)?)?.as_deref().map(literal);
+                let value = |name: &String| {
+                    last_row
+                        .get(table.columns.iter().position(|column| column.name == *name)?)?
+                        .as_deref()
+                        .map(literal)
+                };
                 return Ok(table.key.iter().filter_map(value).collect());
             }
         }

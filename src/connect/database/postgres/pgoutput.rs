@@ -61,7 +61,10 @@ fn tuple<'a>(body: &mut &'a [u8]) -> Result<Vec<CdcValue<'a>>> {
             [b'u'] => CdcValue::Unchanged,
             [b't'] => {
                 let length = u32::from_be_bytes(take(body)?) as usize;
-                CdcValue::Text(body.split_off(..length).ok_or_else(|| malformed("a value that ends too early"))?)
+                CdcValue::Text(
+                    body.split_off(..length)
+                        .ok_or_else(|| malformed("a value that ends too early"))?,
+                )
             }
             _ => return Err(malformed("a value of an unknown kind")),
         });
@@ -112,7 +115,11 @@ impl<'a> PgOutputDecoder<'a> {
             ([b'E'], _) => self.streaming = None,
             ([b'A'], _) => match [take_u32(body)?, take_u32(body)?] {
                 [xid, aborted] if xid == aborted => drop(self.streamed.remove(&xid)),
-                [xid, aborted] => self.streamed.get_mut(&xid).into_iter().for_each(|open| open.aborted.extend([aborted])),
+                [xid, aborted] => self
+                    .streamed
+                    .get_mut(&xid)
+                    .into_iter()
+                    .for_each(|open| open.aborted.extend([aborted])),
             },
             ([b'c'], _) => {
                 let xid = *self.xid.insert(take_u32(body)?);
@@ -122,10 +129,10 @@ impl<'a> PgOutputDecoder<'a> {
             // Origin and Type.
             ([b'O' | b'Y'], _) => {}
             (_, Some(xid)) => {
-                let open = self
-                    .streamed
-                    .entry(xid)
-                    .or_insert_with(|| StreamedTransaction { messages: self.sender.spool(), aborted: HashSet::new() });
+                let open = self.streamed.entry(xid).or_insert_with(|| StreamedTransaction {
+                    messages: self.sender.spool(),
+                    aborted: HashSet::new(),
+                });
                 open.messages.push(&self.raw_layout, |out| {
                     push_value(out, Some(message));
                     Ok(())
@@ -139,12 +146,19 @@ impl<'a> PgOutputDecoder<'a> {
     fn commit(&mut self, body: &mut &[u8]) -> Result<WalCommit> {
         take::<1>(body)?;
         let [start, end, time] = [take(body)?, take(body)?, take(body)?].map(u64::from_be_bytes);
-        let record = CommitRecord { start: Lsn(start), micros: time.wrapping_add(POSTGRES_EPOCH) as i64 };
-        Ok(WalCommit { xid: self.xid.take(), end: Lsn(end), record: (self.rows.bytes(|_| true) > 0).then_some(record) })
+        let record =
+            CommitRecord { start: Lsn(start), micros: time.wrapping_add(POSTGRES_EPOCH) as i64 };
+        Ok(WalCommit {
+            xid: self.xid.take(),
+            end: Lsn(end),
+            record: (self.rows.bytes(|_| true) > 0).then_some(record),
+        })
     }
 
     async fn replay(&mut self, xid: u32) -> Result<()> {
-        let Some(StreamedTransaction { messages, aborted }) = self.streamed.remove(&xid) else { return Ok(()) };
+        let Some(StreamedTransaction { messages, aborted }) = self.streamed.remove(&xid) else {
+            return Ok(());
+        };
         for packet in messages.into_packets() {
             let bytes = packet?.packet.bytes;
             let mut rest = bytes.as_slice();
@@ -152,7 +166,9 @@ impl<'a> PgOutputDecoder<'a> {
                 let body = &mut next_value(&mut rest)?.text().unwrap_or_default();
                 let [kind] = take(body)?;
                 // A table is described once, also if that subtransaction is rolled back later.
-                if !aborted.contains(&take_u32(body)?) || kind == b'R' && !self.relations.contains_key(&take_u32(&mut &**body)?) {
+                if !aborted.contains(&take_u32(body)?)
+                    || kind == b'R' && !self.relations.contains_key(&take_u32(&mut &**body)?)
+                {
                     self.apply(kind, body)?;
                 }
             }
@@ -172,16 +188,25 @@ impl<'a> PgOutputDecoder<'a> {
                 let layout = self.relations.get(&oid).ok_or_else(undescribed)?;
                 // A partition's first change follows descriptions of its root and of itself.
                 if let Some(partition) = described.filter(|other| *other != oid) {
-                    layout
-                        .partition
-                        .get_or_init(|| (partition, self.relations[&partition].columns.iter().any(|column| column.is_identity)));
+                    layout.partition.get_or_init(|| {
+                        (
+                            partition,
+                            self.relations[&partition]
+                                .columns
+                                .iter()
+                                .any(|column| column.is_identity),
+                        )
+                    });
                 }
                 Self::change(layout, kind, body, &mut self.rows, &mut self.effects)
             }
             b'T' => {
                 let count = take_u32(body)?;
                 take::<1>(body)?;
-                (0..count).try_for_each(|_| self.rows.truncate(self.relations.get(&take_u32(body)?).ok_or_else(undescribed)?))
+                (0..count).try_for_each(|_| {
+                    self.rows
+                        .truncate(self.relations.get(&take_u32(body)?).ok_or_else(undescribed)?)
+                })
             }
             _ => Err(malformed(&format!("a replication message of the unknown type {kind}"))),
         }
@@ -223,11 +248,19 @@ impl<'a> PgOutputDecoder<'a> {
         }
         if let Some((old, new)) = old.as_ref().zip(new.as_mut()) {
             // The old row has the key, and with REPLICA IDENTITY FULL everything.
-            for (old, new) in old.iter().zip(new.iter_mut()).filter(|(old, new)| **new == CdcValue::Unchanged && old.text().is_some()) {
+            for (old, new) in old
+                .iter()
+                .zip(new.iter_mut())
+                .filter(|(old, new)| **new == CdcValue::Unchanged && old.text().is_some())
+            {
                 *new = *old;
             }
             if new.contains(&CdcValue::Unchanged) {
-                let key = old.iter().zip(new.iter()).zip(&relation.columns).filter(|((old, _), _)| old.text().is_some());
+                let key = old
+                    .iter()
+                    .zip(new.iter())
+                    .zip(&relation.columns)
+                    .filter(|((old, _), _)| old.text().is_some());
                 let text = |((_, new), column): ((_, &CdcValue<'_>), &LoggedColumn)| {
                     Some((column.name.clone(), String::from_utf8_lossy(new.text()?).into_owned()))
                 };
@@ -239,8 +272,12 @@ impl<'a> PgOutputDecoder<'a> {
                 .invalidate(&relation.table, "a row entered the row filter without its large values (REPLICA IDENTITY FULL avoids this)");
         }
         rows.push(relation, |out| {
-            old.iter().for_each(|old| write(out, if kind == b'D' { record::DELETE } else { record::BEFORE }, old));
-            new.iter().for_each(|new| write(out, if kind == b'U' { record::UPDATE } else { record::PUT }, new));
+            old.iter().for_each(|old| {
+                write(out, if kind == b'D' { record::DELETE } else { record::BEFORE }, old)
+            });
+            new.iter().for_each(|new| {
+                write(out, if kind == b'U' { record::UPDATE } else { record::PUT }, new)
+            });
             Ok(())
         })
     }

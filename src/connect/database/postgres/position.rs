@@ -24,7 +24,9 @@ impl FromStr for Lsn {
 
     fn from_str(text: &str) -> Result<Self> {
         let half = |half: &str| u32::from_str_radix(half, 16).ok().map(u64::from);
-        text.split_once('/').and_then(|(high, low)| Some(Lsn(half(high)? << 32 | half(low)?))).ok_or_else(|| unreadable(text))
+        text.split_once('/')
+            .and_then(|(high, low)| Some(Lsn(half(high)? << 32 | half(low)?)))
+            .ok_or_else(|| unreadable(text))
     }
 }
 
@@ -56,8 +58,12 @@ impl FromStr for WalPosition {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let [lsn, "timeline", timeline, "system", system] = text.split(' ').collect::<Vec<_>>()[..] else { return Err(unreadable(text)) };
-        let (timeline, system) = timeline.parse().ok().zip(system.parse().ok()).ok_or_else(|| unreadable(text))?;
+        let [lsn, "timeline", timeline, "system", system] = text.split(' ').collect::<Vec<_>>()[..]
+        else {
+            return Err(unreadable(text));
+        };
+        let (timeline, system) =
+            timeline.parse().ok().zip(system.parse().ok()).ok_or_else(|| unreadable(text))?;
         Ok(WalPosition { lsn: lsn.parse()?, timeline, system, last_commit: None })
     }
 }
@@ -82,7 +88,10 @@ impl LogPosition for WalPosition {
 
     fn advance(&mut self, step: &WalCommit) {
         self.lsn = self.lsn.max(step.end);
-        self.last_commit = step.record.filter(|record| self.last_commit.is_none_or(|last| last.start <= record.start)).or(self.last_commit);
+        self.last_commit = step
+            .record
+            .filter(|record| self.last_commit.is_none_or(|last| last.start <= record.start))
+            .or(self.last_commit);
     }
 
     fn includes(&self, other: &Self) -> bool {
@@ -94,11 +103,15 @@ impl LogPosition for WalPosition {
     }
 
     fn last_commit(&self) -> String {
-        self.last_commit.map(|record| format!("{} {}", record.start, record.micros)).unwrap_or_default()
+        self.last_commit
+            .map(|record| format!("{} {}", record.start, record.micros))
+            .unwrap_or_default()
     }
 
     fn with_last_commit(self, text: &str) -> Self {
-        let record = |(start, micros): (&str, &str)| Some(CommitRecord { start: start.parse().ok()?, micros: micros.parse().ok()? });
+        let record = |(start, micros): (&str, &str)| {
+            Some(CommitRecord { start: start.parse().ok()?, micros: micros.parse().ok()? })
+        };
         WalPosition { last_commit: text.split_once(' ').and_then(record), ..self }
     }
 
@@ -117,10 +130,17 @@ pub(crate) struct XidSnapshot {
 impl XidSnapshot {
     /// From the text of `pg_current_snapshot()`, and an LSN that was read after it.
     pub fn new(text: &str, end: Lsn) -> Result<Self> {
-        let [_, xmax, running] = text.split(':').collect::<Vec<_>>()[..] else { return Err(unreadable(text)) };
+        let [_, xmax, running] = text.split(':').collect::<Vec<_>>()[..] else {
+            return Err(unreadable(text));
+        };
         // The log has only the low 32 bits.
-        let xid = |xid: &str| xid.parse::<u64>().map(|xid| xid as u32).map_err(|_| unreadable(text));
-        Ok(XidSnapshot { xmax: xid(xmax)?, running: running.split_terminator(',').map(xid).collect::<Result<_>>()?, end })
+        let xid =
+            |xid: &str| xid.parse::<u64>().map(|xid| xid as u32).map_err(|_| unreadable(text));
+        Ok(XidSnapshot {
+            xmax: xid(xmax)?,
+            running: running.split_terminator(',').map(xid).collect::<Result<_>>()?,
+            end,
+        })
     }
 }
 
@@ -131,7 +151,9 @@ impl SnapshotPosition<WalPosition> for XidSnapshot {
 
     fn sees(&self, step: &WalCommit) -> SnapshotVisibility {
         match step.xid {
-            Some(xid) if xid.wrapping_sub(self.xmax) as i32 >= 0 || self.running.contains(&xid) => SnapshotVisibility::Invisible,
+            Some(xid) if xid.wrapping_sub(self.xmax) as i32 >= 0 || self.running.contains(&xid) => {
+                SnapshotVisibility::Invisible
+            }
             Some(_) | None => SnapshotVisibility::Visible,
         }
     }
@@ -147,8 +169,15 @@ mod tests {
 
     #[test]
     fn a_snapshot_knows_its_transactions_across_a_wraparound() {
-        let snapshot = XidSnapshot::new("4294967290:4294967301:4294967290,4294967299", Lsn(0)).unwrap();
-        let is_visible = |xid: u32| snapshot.sees(&WalCommit { xid: Some(xid), ..WalCommit::default() }) == SnapshotVisibility::Visible;
-        assert_eq!([4294967289, 4294967290, 4294967295, 3, 4, 5, 6].map(is_visible), [true, false, true, false, true, false, false]);
+        let snapshot =
+            XidSnapshot::new("4294967290:4294967301:4294967290,4294967299", Lsn(0)).unwrap();
+        let is_visible = |xid: u32| {
+            snapshot.sees(&WalCommit { xid: Some(xid), ..WalCommit::default() })
+                == SnapshotVisibility::Visible
+        };
+        assert_eq!(
+            [4294967289, 4294967290, 4294967295, 3, 4, 5, 6].map(is_visible),
+            [true, false, true, false, true, false, false]
+        );
     }
 }

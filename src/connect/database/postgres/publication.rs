@@ -34,25 +34,36 @@ impl PublicationMembership {
     pub fn check(&self, table: &TableName, publication: &str, is_partitioned: bool) -> Result<()> {
         let (name, table) = (identifier(publication), Postgres.table(table));
         let (problem, remedy) = match self {
-            PublicationMembership { exists: false, .. } => {
-                ("does not exist".to_owned(), format!("CREATE PUBLICATION {name} FOR TABLE {table}"))
-            }
+            PublicationMembership { exists: false, .. } => (
+                "does not exist".to_owned(),
+                format!("CREATE PUBLICATION {name} FOR TABLE {table}"),
+            ),
             PublicationMembership { is_via_root: true, has_published_ancestor: true, .. } => {
-                return Err(not_ready(format!("publication {name} publishes partition {table} as its parent"), "Capture the parent."));
+                return Err(not_ready(
+                    format!("publication {name} publishes partition {table} as its parent"),
+                    "Capture the parent.",
+                ));
             }
-            PublicationMembership { is_member: false, .. } => {
-                (format!("does not contain table {table}"), format!("ALTER PUBLICATION {name} ADD TABLE {table}"))
-            }
-            PublicationMembership { has_all_operations: false, .. } => {
-                ("leaves out operations".to_owned(), format!("ALTER PUBLICATION {name} SET (publish = 'insert, update, delete, truncate')"))
-            }
+            PublicationMembership { is_member: false, .. } => (
+                format!("does not contain table {table}"),
+                format!("ALTER PUBLICATION {name} ADD TABLE {table}"),
+            ),
+            PublicationMembership { has_all_operations: false, .. } => (
+                "leaves out operations".to_owned(),
+                format!(
+                    "ALTER PUBLICATION {name} SET (publish = 'insert, update, delete, truncate')"
+                ),
+            ),
             PublicationMembership { is_via_root: false, .. } if is_partitioned => (
                 format!("publishes the partitions of {table} separately"),
                 format!("ALTER PUBLICATION {name} SET (publish_via_partition_root = true)"),
             ),
             _ => return Ok(()),
         };
-        Err(not_ready(format!("publication {name} {problem}"), format!("Run {remedy} at the source.")))
+        Err(not_ready(
+            format!("publication {name} {problem}"),
+            format!("Run {remedy} at the source."),
+        ))
     }
 }
 
@@ -61,8 +72,11 @@ impl PostgresSource {
         let oid = oid_of(table);
         let by_schema = "OR EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid AND pnnspid = c.relnamespace)";
         // A row filter does not apply if the table's schema is published too.
-        let filter = format!("(SELECT r.oid FROM pg_class c WHERE prqual IS NOT NULL AND c.oid = prrelid AND NOT (false {by_schema}))");
-        let [filter, columns] = if self.client.version >= 15 { [filter.as_str(), "prattrs"] } else { ["NULL"; 2] };
+        let filter = format!(
+            "(SELECT r.oid FROM pg_class c WHERE prqual IS NOT NULL AND c.oid = prrelid AND NOT (false {by_schema}))"
+        );
+        let [filter, columns] =
+            if self.client.version >= 15 { [filter.as_str(), "prattrs"] } else { ["NULL"; 2] };
         let published = |tables: &str| {
             format!(
                 "EXISTS (SELECT FROM pg_class c WHERE c.oid IN ({tables}) AND (p.puballtables
@@ -87,7 +101,9 @@ impl PostgresSource {
             has_all_operations: flag(1),
             is_via_root: flag(2),
             row_filter: rows.first().and_then(|row| row[3].clone()),
-            column_list: rows.first().and_then(|row| Some(row[7].as_ref()?.split(' ').map(str::to_owned).collect())),
+            column_list: rows
+                .first()
+                .and_then(|row| Some(row[7].as_ref()?.split(' ').map(str::to_owned).collect())),
             has_published_ancestor: flag(4),
             has_stored_columns: flag(5),
             identity: first(&rows, 6).to_owned(),
@@ -120,7 +136,8 @@ impl PostgresSource {
                 "Create it at the source, or set publication.create.enable = 'true'.",
             ));
         }
-        let generated = if self.client.version >= 18 { ", publish_generated_columns = stored" } else { "" };
+        let generated =
+            if self.client.version >= 18 { ", publish_generated_columns = stored" } else { "" };
         let sql = format!(
             "CREATE PUBLICATION {name} WITH (publish_via_partition_root = true{generated}); COMMENT ON PUBLICATION {name} IS {}",
             literal(&self.mark())
@@ -143,7 +160,11 @@ impl PostgresSource {
     pub async fn detach(&mut self, table: &TableName) -> Result<()> {
         if self.owns_publication().await? == Some(true) && self.membership(table).await?.is_member {
             self.client
-                .query(&format!("ALTER PUBLICATION {} DROP TABLE ONLY {}", identifier(&self.options.publication), Postgres.table(table)))
+                .query(&format!(
+                    "ALTER PUBLICATION {} DROP TABLE ONLY {}",
+                    identifier(&self.options.publication),
+                    Postgres.table(table)
+                ))
                 .await?;
         }
         Ok(())
@@ -159,36 +180,58 @@ impl PostgresSource {
         let rows = self.client.query(&sql).await?;
         let free = self.client.query("SELECT count(*) < current_setting('max_replication_slots')::int FROM pg_replication_slots").await?;
         match (rows.is_empty(), first(&rows, 0), first(&rows, 1)) {
-            (true, ..) if first(&free, 0) != "t" => {
-                Err(not_ready("all replication slots of the server are in use", "Drop one, or raise max_replication_slots."))
-            }
+            (true, ..) if first(&free, 0) != "t" => Err(not_ready(
+                "all replication slots of the server are in use",
+                "Drop one, or raise max_replication_slots.",
+            )),
             (true, ..) | (_, "t", "f") => Ok(()),
-            (_, "t", _) => Err(Error::user(SqlState::OBJECT_IN_USE, format!("replication slot \"{slot}\" is in use by another client"))),
-            _ => {
-                Err(not_ready(format!("replication slot \"{slot}\" is not a pgoutput slot of this database"), "Choose another slot.name."))
-            }
+            (_, "t", _) => Err(Error::user(
+                SqlState::OBJECT_IN_USE,
+                format!("replication slot \"{slot}\" is in use by another client"),
+            )),
+            _ => Err(not_ready(
+                format!("replication slot \"{slot}\" is not a pgoutput slot of this database"),
+                "Choose another slot.name.",
+            )),
         }
     }
 }
 
 /// Adds a hint to a missing-privilege error.
 fn with_remedy(error: Error, remedy: &str) -> Error {
-    if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE { error.with_hint(remedy) } else { error }
+    if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE {
+        error.with_hint(remedy)
+    } else {
+        error
+    }
 }
 
 #[async_trait]
 impl CdcAdmin for PostgresSource {
     async fn set_up(&mut self) -> Result<()> {
         if self.client.version < OLDEST_VERSION {
-            return Err(Error::unsupported(format!("change data capture needs PostgreSQL {OLDEST_VERSION} or later")));
+            return Err(Error::unsupported(format!(
+                "change data capture needs PostgreSQL {OLDEST_VERSION} or later"
+            )));
         }
         let level = self.client.query("SHOW wal_level").await?;
         if first(&level, 0) != "logical" {
-            let message = format!("the server's wal_level is \"{}\", and change data capture needs \"logical\"", first(&level, 0));
-            return Err(not_ready(message, "Run ALTER SYSTEM SET wal_level = logical there, and restart the server."));
+            let message = format!(
+                "the server's wal_level is \"{}\", and change data capture needs \"logical\"",
+                first(&level, 0)
+            );
+            return Err(not_ready(
+                message,
+                "Run ALTER SYSTEM SET wal_level = logical there, and restart the server.",
+            ));
         }
-        let remedy = format!("Run ALTER ROLE {} REPLICATION at the source.", identifier(&self.options.login.user));
-        PostgresClient::connect(&self.options.login, true).await.map_err(|error| with_remedy(error, &remedy))?;
+        let remedy = format!(
+            "Run ALTER ROLE {} REPLICATION at the source.",
+            identifier(&self.options.login.user)
+        );
+        PostgresClient::connect(&self.options.login, true)
+            .await
+            .map_err(|error| with_remedy(error, &remedy))?;
         self.check_slot().await?;
         self.create_publication().await
     }
@@ -206,8 +249,14 @@ impl CdcAdmin for PostgresSource {
             membership.is_member |= is_added;
             membership.check(name, &self.options.publication, table.is_partitioned)?;
             if is_added {
-                let sql = format!("ALTER PUBLICATION {} ADD TABLE ONLY {}", identifier(&self.options.publication), Postgres.table(name));
-                self.client.query(&sql).await.map_err(|error| with_remedy(error, &format!("Run {sql} as the owner of the table.")))?;
+                let sql = format!(
+                    "ALTER PUBLICATION {} ADD TABLE ONLY {}",
+                    identifier(&self.options.publication),
+                    Postgres.table(name)
+                );
+                self.client.query(&sql).await.map_err(|error| {
+                    with_remedy(error, &format!("Run {sql} as the owner of the table."))
+                })?;
             }
         }
         Ok(Vec::new())

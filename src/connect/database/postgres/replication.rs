@@ -4,7 +4,9 @@ use super::client::{BackendReader, FrontendWriter, PostgresClient, malformed, se
 use super::pgoutput::{POSTGRES_EPOCH, PgOutputDecoder};
 use super::position::{CommitRecord, Lsn, WalCommit, WalPosition};
 use super::{PostgresSource, identifier, literal};
-use crate::database::cdc::contract::{GAP, LogSender, LogStart, OpenLog, ReplicationLog, TransactionEffects, diverged, gap};
+use crate::database::cdc::contract::{
+    GAP, LogSender, LogStart, OpenLog, ReplicationLog, TransactionEffects, diverged, gap,
+};
 use crate::database::{field, first};
 use eddyline_env::{clock, random};
 use eddyline_types::{Error, Result, SqlState};
@@ -31,11 +33,15 @@ impl PostgresSource {
         let rows = self.client.query(&sql).await?;
         let Some(row) = rows.first() else { return Ok(None) };
         Ok(Some(match (field(row, 1), field(row, 2)) {
-            ("lost", "" | "wal_removed") => {
-                Err(format!("the server has removed WAL that replication slot \"{name}\" needs (max_slot_wal_keep_size)"))
+            ("lost", "" | "wal_removed") => Err(format!(
+                "the server has removed WAL that replication slot \"{name}\" needs (max_slot_wal_keep_size)"
+            )),
+            (_, "") => field(row, 0)
+                .parse()
+                .map_err(|_| format!("replication slot \"{name}\" is not ready")),
+            (_, reason) => {
+                Err(format!("the server has invalidated replication slot \"{name}\" ({reason})"))
             }
-            (_, "") => field(row, 0).parse().map_err(|_| format!("replication slot \"{name}\" is not ready")),
-            (_, reason) => Err(format!("the server has invalidated replication slot \"{name}\" ({reason})")),
         }))
     }
 
@@ -47,7 +53,9 @@ impl PostgresSource {
         );
         for _ in 1..BUSY_ATTEMPTS {
             match self.client.query(&sql).await {
-                Err(error) if error.sqlstate() == SqlState::OBJECT_IN_USE => clock::sleep(BUSY_WAIT).await,
+                Err(error) if error.sqlstate() == SqlState::OBJECT_IN_USE => {
+                    clock::sleep(BUSY_WAIT).await
+                }
                 done => return done.map(drop),
             }
         }
@@ -55,15 +63,28 @@ impl PostgresSource {
     }
 
     /// Fails unless the server retains all changes after a position. Returns the slot's confirmed position.
-    async fn check_continues(&mut self, replication: &mut PostgresClient, ours: &WalPosition, server: &WalPosition) -> Result<Lsn> {
+    async fn check_continues(
+        &mut self,
+        replication: &mut PostgresClient,
+        ours: &WalPosition,
+        server: &WalPosition,
+    ) -> Result<Lsn> {
         if ours.system != server.system {
-            return Err(gap("the server is another PostgreSQL cluster: its system identifier has changed"));
+            return Err(gap(
+                "the server is another PostgreSQL cluster: its system identifier has changed",
+            ));
         }
         let mut fork = server.lsn;
         if ours.timeline != server.timeline {
             let is_later = ours.timeline < server.timeline;
-            let history = if is_later { replication.query(&format!("TIMELINE_HISTORY {}", server.timeline)).await? } else { Vec::new() };
-            let switch = first(&history, 1).lines().find_map(|line| line.strip_prefix(&format!("{}\t", ours.timeline))?.split('\t').next());
+            let history = if is_later {
+                replication.query(&format!("TIMELINE_HISTORY {}", server.timeline)).await?
+            } else {
+                Vec::new()
+            };
+            let switch = first(&history, 1).lines().find_map(|line| {
+                line.strip_prefix(&format!("{}\t", ours.timeline))?.split('\t').next()
+            });
             fork = switch.map_or(Ok(Lsn(0)), str::parse)?;
         }
         let name = self.options.slot.clone();
@@ -81,31 +102,55 @@ impl PostgresSource {
             }
             Some(Ok(_)) if server.lsn < ours.lsn => Err(diverged()),
             // A reader that stays connected through a promotion passes the fork under the old timeline's number.
-            Some(Ok(confirmed)) if fork == Lsn(0) || fork < ours.lsn && confirmed <= fork && ours.last_commit.is_none() => {
-                Err(gap(format_args!("the server's timeline diverges at {fork}, before our position {}", ours.lsn)))
+            Some(Ok(confirmed))
+                if fork == Lsn(0)
+                    || fork < ours.lsn && confirmed <= fork && ours.last_commit.is_none() =>
+            {
+                Err(gap(format_args!(
+                    "the server's timeline diverges at {fork}, before our position {}",
+                    ours.lsn
+                )))
             }
             Some(Ok(confirmed)) => Ok(confirmed),
         }
     }
 
     /// Returns the slot's first position and the name of its snapshot. It waits for the transactions that are running.
-    async fn create_slot(&mut self, replication: &mut PostgresClient, name: &str, is_temporary: bool) -> Result<(Lsn, String)> {
+    async fn create_slot(
+        &mut self,
+        replication: &mut PostgresClient,
+        name: &str,
+        is_temporary: bool,
+    ) -> Result<(Lsn, String)> {
         let kind = match is_temporary {
             true => "TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT",
-            false if self.client.version >= 17 && !self.is_standby => "LOGICAL pgoutput (SNAPSHOT 'nothing', FAILOVER true)",
+            false if self.client.version >= 17 && !self.is_standby => {
+                "LOGICAL pgoutput (SNAPSHOT 'nothing', FAILOVER true)"
+            }
             false => "LOGICAL pgoutput NOEXPORT_SNAPSHOT",
         };
         let timeout = replication.messages.timeout.take();
-        let created = replication.query(&format!("CREATE_REPLICATION_SLOT {} {kind}", identifier(name))).await?;
+        let created = replication
+            .query(&format!("CREATE_REPLICATION_SLOT {} {kind}", identifier(name)))
+            .await?;
         replication.messages.timeout = timeout;
         Ok((first(&created, 1).parse()?, first(&created, 2).to_owned()))
     }
 
-    pub(super) async fn start_replication(&mut self, start: LogStart<WalPosition>, spool_dir: PathBuf) -> Result<OpenLog<WalPosition>> {
+    pub(super) async fn start_replication(
+        &mut self,
+        start: LogStart<WalPosition>,
+        spool_dir: PathBuf,
+    ) -> Result<OpenLog<WalPosition>> {
         let mut replication = PostgresClient::connect(&self.options.login, true).await?;
         let identity = replication.query("IDENTIFY_SYSTEM").await?;
-        let mut position: WalPosition =
-            format!("{} timeline {} system {}", first(&identity, 2), first(&identity, 1), first(&identity, 0)).parse()?;
+        let mut position: WalPosition = format!(
+            "{} timeline {} system {}",
+            first(&identity, 2),
+            first(&identity, 1),
+            first(&identity, 0)
+        )
+        .parse()?;
         let mut slot = self.options.slot.clone();
         let mut replay = None;
         position.lsn = match start {
@@ -118,7 +163,11 @@ impl PostgresSource {
             LogStart::WithSnapshot => {
                 slot = format!("eddyline_verify_{:016x}", random::next_u64());
                 let (lsn, snapshot) = self.create_slot(&mut replication, &slot, true).await?;
-                let sql = format!("{}; SET TRANSACTION SNAPSHOT {}", self.begin_statement(), literal(&snapshot));
+                let sql = format!(
+                    "{}; SET TRANSACTION SNAPSHOT {}",
+                    self.begin_statement(),
+                    literal(&snapshot)
+                );
                 self.client.query(&sql).await?;
                 lsn
             }
@@ -142,7 +191,8 @@ impl PostgresSource {
         let PostgresClient { messages, requests, .. } = replication;
         let timeout = self.options.login.timeout;
         let mut log = ReplicationLog::start(spool_dir, move |sender, durable| async move {
-            let feedback = StandbyFeedback { received: AtomicU64::new(lsn.0), is_asked: Notify::new() };
+            let feedback =
+                StandbyFeedback { received: AtomicU64::new(lsn.0), is_asked: Notify::new() };
             tokio::select! {
                 ended = receive(messages, &sender, &feedback, replay) => ended,
                 ended = send_status(requests, durable, &feedback, timeout) => ended,
@@ -188,14 +238,21 @@ impl HistoryCheck {
     fn new(ours: &WalPosition, confirmed: Lsn) -> Option<Self> {
         let last = ours.last_commit?;
         let expected = Some(last).filter(|last| last.micros != 0 && last.start >= confirmed);
-        Some(HistoryCheck { from: confirmed.max(last.start), until: ours.lsn, expected }).filter(|check| check.from < check.until)
+        Some(HistoryCheck { from: confirmed.max(last.start), until: ours.lsn, expected })
+            .filter(|check| check.from < check.until)
     }
 
     /// Returns whether the check is complete.
     fn take(&mut self, commit: &WalCommit) -> Result<bool> {
-        let is_other = commit.record.is_some_and(|record| record.start < self.until && self.expected.take() != Some(record));
+        let is_other = commit.record.is_some_and(|record| {
+            record.start < self.until && self.expected.take() != Some(record)
+        });
         let is_complete = commit.end >= self.until;
-        if is_other || is_complete && self.expected.is_some() { Err(diverged()) } else { Ok(is_complete) }
+        if is_other || is_complete && self.expected.is_some() {
+            Err(diverged())
+        } else {
+            Ok(is_complete)
+        }
     }
 }
 
@@ -227,10 +284,16 @@ async fn receive(
             (b'E', body) => {
                 let error = server_error(body);
                 // A missing publication or WAL segment fails every retry at the same position.
-                return Err(if [SqlState::UNDEFINED_OBJECT, GAP].contains(&error.sqlstate()) { gap(error.message()) } else { error });
+                return Err(if [SqlState::UNDEFINED_OBJECT, GAP].contains(&error.sqlstate()) {
+                    gap(error.message())
+                } else {
+                    error
+                });
             }
             (b'c' | b'C', _) => {
-                return Err(crate::database::login::connection_failed("PostgreSQL has ended replication; it is shutting down".into()));
+                return Err(crate::database::login::connection_failed(
+                    "PostgreSQL has ended replication; it is shutting down".into(),
+                ));
             }
             (b'N' | b'S', _) => None,
             _ => return Err(malformed("an unknown message during replication")),
@@ -241,7 +304,9 @@ async fn receive(
             let is_new = check.is_none_or(|check| commit.end > check.until);
             if check.as_mut().map_or(Ok(false), |check| check.take(&commit))? {
                 check = None;
-                sender.send(WalCommit::default(), sender.spool(), TransactionEffects::default()).await?;
+                sender
+                    .send(WalCommit::default(), sender.spool(), TransactionEffects::default())
+                    .await?;
             }
             if is_new {
                 sender.send(commit, rows, effects).await?;
@@ -259,9 +324,21 @@ async fn send_status(
 ) -> Result<Infallible> {
     loop {
         // The answer shows that the server is alive.
-        let wants_answer = clock::timeout(STATUS_INTERVAL, feedback.is_asked.notified()).await.is_none();
+        let wants_answer =
+            clock::timeout(STATUS_INTERVAL, feedback.is_asked.notified()).await.is_none();
         let flushed = durable.borrow().as_ref().map_or(0, |position| position.lsn.0);
-        let fields = [feedback.received.load(Ordering::Relaxed), flushed, flushed, clock::unix_micros().saturating_sub(POSTGRES_EPOCH)];
-        requests.send(Some(b'd'), &[b"r", fields.map(u64::to_be_bytes).as_flattened(), &[u8::from(wants_answer)]], timeout).await?;
+        let fields = [
+            feedback.received.load(Ordering::Relaxed),
+            flushed,
+            flushed,
+            clock::unix_micros().saturating_sub(POSTGRES_EPOCH),
+        ];
+        requests
+            .send(
+                Some(b'd'),
+                &[b"r", fields.map(u64::to_be_bytes).as_flattened(), &[u8::from(wants_answer)]],
+                timeout,
+            )
+            .await?;
     }
 }

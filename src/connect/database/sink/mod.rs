@@ -59,17 +59,23 @@ pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
 pub(crate) async fn check_connection(spec: ConnectorSpec) -> Result<Vec<String>> {
     let writer = DatabaseWriter::connect(&spec, String::new()).await?;
     let warning = |at: &usize| {
-        format!("key column \"{}\" has another type at the target, where two of its values may be one key", spec.columns[*at].name)
+        format!(
+            "key column \"{}\" has another type at the target, where two of its values may be one key",
+            spec.columns[*at].name
+        )
     };
     let rules = &writer.statements.rules;
-    let converted = rules.converted_keys.keys().filter(|_| writer.spellings != SpellingCheck::Complete);
+    let converted =
+        rules.converted_keys.keys().filter(|_| writer.spellings != SpellingCheck::Complete);
     Ok(rules.unchecked_keys.iter().chain(converted).map(warning).collect())
 }
 
 /// Whether an error is caused by a row's data, so that a retry cannot help.
 fn rejects_row(error: &Error) -> bool {
     // Two rows for one key, data exceptions, constraints, WITH CHECK OPTION, exceptions of triggers, and an index entry that is too large.
-    ["21", "22", "23", "44", "45", "P0", "54000"].iter().any(|class| error.sqlstate().0.starts_with(class))
+    ["21", "22", "23", "44", "45", "P0", "54000"]
+        .iter()
+        .any(|class| error.sqlstate().0.starts_with(class))
 }
 
 impl DatabaseWriter {
@@ -80,13 +86,21 @@ impl DatabaseWriter {
     async fn connect(spec: &ConnectorSpec, name: String) -> Result<Self> {
         let options = TargetOptions::parse(spec)?;
         let connection = match options.dialect {
-            DatabaseDialect::Postgres => {
-                TargetConnection::Postgres(postgres::PostgresClient::connect_unconfigured(&options.login, false).await?)
+            DatabaseDialect::Postgres => TargetConnection::Postgres(
+                postgres::PostgresClient::connect_unconfigured(&options.login, false).await?,
+            ),
+            DatabaseDialect::MySql => {
+                TargetConnection::MySql(mysql::MySqlClient::connect(&options.login).await?)
             }
-            DatabaseDialect::MySql => TargetConnection::MySql(mysql::MySqlClient::connect(&options.login).await?),
         };
-        let is_mariadb = matches!(&connection, TargetConnection::MySql(client) if client.is_mariadb);
-        let statements = SinkSqlBuilder { options, columns: spec.columns.clone(), is_mariadb, rules: Default::default() };
+        let is_mariadb =
+            matches!(&connection, TargetConnection::MySql(client) if client.is_mariadb);
+        let statements = SinkSqlBuilder {
+            options,
+            columns: spec.columns.clone(),
+            is_mariadb,
+            rules: Default::default(),
+        };
         let mut writer = DatabaseWriter {
             connection,
             statements,
@@ -118,13 +132,21 @@ impl DatabaseWriter {
     async fn prepare_target(&mut self) -> Result<()> {
         let table = self.statements.options.table.clone();
         let mut kind = self.query(&self.statements.kind_of(&table)).await?;
-        if kind.is_empty() && !self.name.is_empty() && self.stored(&self.name.clone()).await.is_ok_and(|position| position > 0) {
+        if kind.is_empty()
+            && !self.name.is_empty()
+            && self.stored(&self.name.clone()).await.is_ok_and(|position| position > 0)
+        {
             let message = format!("table {table} no longer exists at the target");
-            return Err(Error::user(SqlState::UNDEFINED_TABLE, message).with_hint(target::RESEND_HINT));
+            return Err(
+                Error::user(SqlState::UNDEFINED_TABLE, message).with_hint(target::RESEND_HINT)
+            );
         }
         if kind.is_empty() && !self.statements.options.creates_table {
-            return Err(Error::user(SqlState::UNDEFINED_TABLE, format!("table {table} does not exist at the target"))
-                .with_hint("Create it, or add create_table_if_not_exists = 'true'."));
+            return Err(Error::user(
+                SqlState::UNDEFINED_TABLE,
+                format!("table {table} does not exist at the target"),
+            )
+            .with_hint("Create it, or add create_table_if_not_exists = 'true'."));
         }
         if kind.is_empty() {
             self.query(&self.statements.create_target()).await?;
@@ -137,12 +159,16 @@ impl DatabaseWriter {
         self.statements.rules = self.read_rules().await?;
         let remedy = "The target needs the sink's columns, and for upserts a primary key or unique constraint on exactly primary_key.";
         for probe in self.statements.probes() {
-            self.query(&probe).await.map_err(|error| if error.sqlstate().0.starts_with("42") { error.with_hint(remedy) } else { error })?;
+            self.query(&probe).await.map_err(|error| {
+                if error.sqlstate().0.starts_with("42") { error.with_hint(remedy) } else { error }
+            })?;
         }
         if self.statements.options.dialect == DatabaseDialect::MySql {
             let indexes = self.query(&self.statements.unique_keys()).await?;
-            self.statements
-                .check_mysql_table(first(&kind, 0), &indexes.iter().map(|row| (field(row, 0), field(row, 1))).collect::<Vec<_>>())?;
+            self.statements.check_mysql_table(
+                first(&kind, 0),
+                &indexes.iter().map(|row| (field(row, 0), field(row, 1))).collect::<Vec<_>>(),
+            )?;
         }
         Ok(())
     }
@@ -154,7 +180,9 @@ impl DatabaseWriter {
             // Another sink may have created it concurrently.
             if created.is_err() && self.query(&exists).await?.is_empty() {
                 let remedy = "Grant CREATE in the schema, or create the table as the manual shows; progress.table names another one.";
-                return created.map(drop).map_err(|error| error.context("the progress table cannot be created").with_hint(remedy));
+                return created.map(drop).map_err(|error| {
+                    error.context("the progress table cannot be created").with_hint(remedy)
+                });
             }
         }
         self.query(&self.statements.read_position(&self.name)).await.map(drop)
@@ -165,14 +193,18 @@ impl DatabaseWriter {
         self.query(&self.statements.begin()).await?;
         self.is_in_transaction = true;
         let rows = self.query(&self.statements.read_position(&self.name)).await?;
-        first(&rows, 0).parse().map_err(|_| Error::unavailable("the sink's row in the progress table is gone"))
+        first(&rows, 0)
+            .parse()
+            .map_err(|_| Error::unavailable("the sink's row in the progress table is gone"))
     }
 
     async fn begin_at_position(&mut self) -> Result<()> {
         match self.begin().await? == self.position {
             true if self.statements.is_postgres() => self.check_shared_keys_immediately().await,
             true => Ok(()),
-            false => Err(Error::unavailable("another writer of this sink has committed concurrently")),
+            false => {
+                Err(Error::unavailable("another writer of this sink has committed concurrently"))
+            }
         }
     }
 
@@ -194,7 +226,10 @@ impl SinkWriter for DatabaseWriter {
         self.identity = self.stored(&self.identity_row()).await?;
         self.check_identity().await?;
         if self.position < first {
-            let message = format!("the target has {} changes of this sink, but {first} were delivered", self.position);
+            let message = format!(
+                "the target has {} changes of this sink, but {first} were delivered",
+                self.position
+            );
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(
                 "It was restored, or has failed over to a replica that was behind. Empty the table, and create the sink again.",
             ));
@@ -233,7 +268,11 @@ impl SinkWriter for DatabaseWriter {
                 Err(error) => return Ok(SinkWriteOutcome::RejectedBatch(error)),
             }
         }
-        Ok(if rejected.is_empty() { SinkWriteOutcome::All } else { SinkWriteOutcome::RejectedRows(rejected) })
+        Ok(if rejected.is_empty() {
+            SinkWriteOutcome::All
+        } else {
+            SinkWriteOutcome::RejectedRows(rejected)
+        })
     }
 
     async fn commit(&mut self, end: i64, _epoch: eddyline_types::Epoch) -> Result<()> {

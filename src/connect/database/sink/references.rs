@@ -29,7 +29,8 @@ struct SharedForeignKey {
 impl DatabaseWriter {
     /// As [`DatabaseWriter::try_rows`], but it first gives another sink time to satisfy a foreign key.
     pub(super) async fn try_rows_in_order(&mut self, rows: &[RowChange]) -> Result<Result<()>> {
-        let mut last_pause = if rows.iter().all(RowChange::is_upsert) { LAST_PAUSE } else { LAST_PAUSE * 2 };
+        let mut last_pause =
+            if rows.iter().all(RowChange::is_upsert) { LAST_PAUSE } else { LAST_PAUSE * 2 };
         loop {
             let may_wait = self.pause * 2 <= last_pause;
             if !may_wait || !self.would_cascade(rows).await? {
@@ -38,7 +39,10 @@ impl DatabaseWriter {
                     return Ok(Ok(()));
                 };
                 let is_named = |key: &SharedForeignKey| error.message().contains(&key.name);
-                if !may_wait || error.sqlstate() != SqlState::FOREIGN_KEY_VIOLATION || !self.shared_keys().await?.iter().any(is_named) {
+                if !may_wait
+                    || error.sqlstate() != SqlState::FOREIGN_KEY_VIOLATION
+                    || !self.shared_keys().await?.iter().any(is_named)
+                {
                     return Ok(Err(error));
                 }
             }
@@ -48,7 +52,8 @@ impl DatabaseWriter {
                 continue;
             }
             if !self.statements.options.key.is_empty() {
-                last_pause = if self.upsert_ahead(rows).await? { LAST_PAUSE * 2 } else { LAST_PAUSE };
+                last_pause =
+                    if self.upsert_ahead(rows).await? { LAST_PAUSE * 2 } else { LAST_PAUSE };
             }
             // This also releases InnoDB's lock on the gap of a missing parent.
             self.query("COMMIT").await?;
@@ -64,7 +69,10 @@ impl DatabaseWriter {
             return Ok(true);
         }
         let keys = self.shared_keys().await?;
-        if keys.iter().any(|key| keys.iter().any(|back| back.other == key.other && back.is_other_child != key.is_other_child)) {
+        if keys.iter().any(|key| {
+            keys.iter()
+                .any(|back| back.other == key.other && back.is_other_child != key.is_other_child)
+        }) {
             for row in kept.chunks(1).filter(|row| row[0].is_upsert()) {
                 drop(self.try_rows(row).await?);
             }
@@ -77,7 +85,8 @@ impl DatabaseWriter {
         if rows.iter().all(RowChange::is_upsert) {
             return Ok(false);
         }
-        for has_children in self.shared_keys().await?.into_iter().filter_map(|key| key.has_children) {
+        for has_children in self.shared_keys().await?.into_iter().filter_map(|key| key.has_children)
+        {
             let (_, removed) = self.statements.split_removals(rows);
             for rows in self.statements.statements_of(&removed) {
                 let sql = format!(
@@ -95,7 +104,8 @@ impl DatabaseWriter {
 
     /// Deferred keys would fail only at the commit, which cannot wait.
     pub(super) async fn check_shared_keys_immediately(&mut self) -> Result<()> {
-        let deferred = Vec::from_iter(self.shared_keys().await?.into_iter().filter_map(|key| key.deferrable));
+        let deferred =
+            Vec::from_iter(self.shared_keys().await?.into_iter().filter_map(|key| key.deferrable));
         if !deferred.is_empty() {
             self.query(&format!("SET CONSTRAINTS {} IMMEDIATE", deferred.join(", "))).await?;
         }
@@ -117,7 +127,8 @@ impl DatabaseWriter {
                 self.regclass(&self.statements.target())
             );
         }
-        let [schema, name] = [&options.table.schema, &options.table.name].map(|part| options.dialect.literal(part));
+        let [schema, name] =
+            [&options.table.schema, &options.table.name].map(|part| options.dialect.literal(part));
         format!(
             "SELECT constraint_name, table_schema, if(table_name = {name}, referenced_table_name, table_name), table_name <> {name}, NULL,
                     constraint_name IN (SELECT constraint_name FROM information_schema.referential_constraints
@@ -130,17 +141,31 @@ impl DatabaseWriter {
     async fn shared_keys(&mut self) -> Result<Vec<SharedForeignKey>> {
         let dialect = self.statements.options.dialect;
         let mut shared = Vec::new();
-        for columns in self.query(&self.foreign_keys_query()).await?.chunk_by(|a, b| a[..4] == b[..4]) {
+        for columns in
+            self.query(&self.foreign_keys_query()).await?.chunk_by(|a, b| a[..4] == b[..4])
+        {
             let key = &columns[0];
-            let other = TableName { schema: field(key, 1).to_owned(), name: field(key, 2).to_owned() };
-            let mark = format!("SELECT 1 FROM {} WHERE sink = '{}'", self.statements.progress(), target_row(&other));
+            let other =
+                TableName { schema: field(key, 1).to_owned(), name: field(key, 2).to_owned() };
+            let mark = format!(
+                "SELECT 1 FROM {} WHERE sink = '{}'",
+                self.statements.progress(),
+                target_row(&other)
+            );
             if other == self.statements.options.table || self.query(&mark).await?.is_empty() {
                 continue;
             }
-            let side = |at: usize| columns.iter().map(|row| dialect.identifier(field(row, at))).collect::<Vec<_>>().join(", ");
+            let side = |at: usize| {
+                columns
+                    .iter()
+                    .map(|row| dialect.identifier(field(row, at)))
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            };
             let is_other_child = field(key, 3) == "1";
-            let has_children = (is_other_child && field(key, 5) == "1")
-                .then(|| format!("({}) IN (SELECT {} FROM {})", side(7), side(6), dialect.table(&other)));
+            let has_children = (is_other_child && field(key, 5) == "1").then(|| {
+                format!("({}) IN (SELECT {} FROM {})", side(7), side(6), dialect.table(&other))
+            });
             shared.push(SharedForeignKey {
                 name: field(key, 0).to_owned(),
                 other,

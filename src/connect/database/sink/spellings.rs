@@ -52,7 +52,12 @@ impl SinkSqlBuilder {
                 DataType::Utf8 => Some(text.trim_end_matches(' ').to_owned()),
                 _ => Some(
                     TextColumn::new(
-                        parse_column(if to.is_integer() || *to == NUMERIC { &LEGACY_NUMERIC } else { to }, &[Some(&text)]).ok()?.as_ref(),
+                        parse_column(
+                            if to.is_integer() || *to == NUMERIC { &LEGACY_NUMERIC } else { to },
+                            &[Some(&text)],
+                        )
+                        .ok()?
+                        .as_ref(),
                     )
                     .text(0),
                 ),
@@ -68,19 +73,29 @@ impl SinkSqlBuilder {
 
     pub fn has_invalid_number(&self, texts: &[TextColumn], row: usize) -> bool {
         let is_number = |text: String| text.trim().parse::<f64>().is_ok_and(f64::is_finite);
-        self.rules.converted_keys.iter().any(|(at, to)| to.is_number() && !is_number(texts[*at].text(row)))
+        self.rules
+            .converted_keys
+            .iter()
+            .any(|(at, to)| to.is_number() && !is_number(texts[*at].text(row)))
     }
 
     /// The changes after which the target has the row, and the other deletes. A key that only changes its spelling keeps its row.
     pub fn split_removals(&self, rows: &[RowChange]) -> (Vec<RowChange>, Vec<RowChange>) {
-        let upserted = rows.iter().filter(|row| row.is_upsert() && !self.rules.converted_keys.is_empty());
+        let upserted =
+            rows.iter().filter(|row| row.is_upsert() && !self.rules.converted_keys.is_empty());
         let upserted: HashSet<u128> = upserted.map(|row| row.spelling.canonical).collect();
-        rows.iter().cloned().partition(|row| row.is_upsert() || upserted.contains(&row.spelling.canonical))
+        rows.iter()
+            .cloned()
+            .partition(|row| row.is_upsert() || upserted.contains(&row.spelling.canonical))
     }
 
     /// The clauses that select all spellings of the target.
     fn all_spellings(&self) -> String {
-        format!("FROM {} WHERE sink BETWEEN '{1} 0' AND '{1} g'", self.progress(), target_row(&self.options.table))
+        format!(
+            "FROM {} WHERE sink BETWEEN '{1} 0' AND '{1} g'",
+            self.progress(),
+            target_row(&self.options.table)
+        )
     }
 
     fn spelling_row(&self, canonical: u128) -> String {
@@ -88,7 +103,11 @@ impl SinkSqlBuilder {
     }
 
     fn spellings_of(&self, keys: impl Iterator<Item = u128>) -> String {
-        format!("FROM {} WHERE sink IN ({})", self.progress(), keys.map(|key| self.spelling_row(key)).collect::<Vec<_>>().join(","))
+        format!(
+            "FROM {} WHERE sink IN ({})",
+            self.progress(),
+            keys.map(|key| self.spelling_row(key)).collect::<Vec<_>>().join(",")
+        )
     }
 }
 
@@ -102,15 +121,25 @@ impl DatabaseWriter {
         }
         let is_empty = format!("AND NOT EXISTS (SELECT 1 FROM {})", self.statements.target());
         match self.query(&format!("DELETE {} {is_empty}", self.statements.all_spellings())).await {
-            Err(error) if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE => return Ok(SpellingCheck::Off),
+            Err(error) if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE => {
+                return Ok(SpellingCheck::Off);
+            }
             deleted => deleted?,
         };
         self.query(&format!("{} {is_empty}", self.statements.write_position(&row, 1))).await?;
-        Ok(if self.stored(&row).await? == 1 { SpellingCheck::Complete } else { SpellingCheck::Partial })
+        Ok(if self.stored(&row).await? == 1 {
+            SpellingCheck::Complete
+        } else {
+            SpellingCheck::Partial
+        })
     }
 
     /// Records the spellings of the upserts, and fails if a row has another one. Returns the deletes that remove a row.
-    pub(super) async fn record_spellings(&mut self, upserts: &[RowChange], deletes: &[RowChange]) -> Result<Vec<RowChange>> {
+    pub(super) async fn record_spellings(
+        &mut self,
+        upserts: &[RowChange],
+        deletes: &[RowChange],
+    ) -> Result<Vec<RowChange>> {
         let is_complete = self.spellings == SpellingCheck::Complete;
         let stored = self.stored_spellings([upserts, deletes]).await?;
         let is_own = |row: &&RowChange| match stored.get(&row.spelling.canonical) {
@@ -118,7 +147,8 @@ impl DatabaseWriter {
             None => row.spelling.written.is_none() || !is_complete,
         };
         let mut deletes = Vec::from_iter(deletes.iter().filter(is_own).cloned());
-        let mut changed: HashMap<u128, Option<KeySpelling>> = deletes.iter().map(|row| (row.spelling.canonical, None)).collect();
+        let mut changed: HashMap<u128, Option<KeySpelling>> =
+            deletes.iter().map(|row| (row.spelling.canonical, None)).collect();
         let mut new = Vec::new();
         for row in upserts {
             match changed.insert(row.spelling.canonical, Some(row.spelling)) {
@@ -134,16 +164,29 @@ impl DatabaseWriter {
         }
         deletes.retain(|row| changed[&row.spelling.canonical].is_none());
         let changed = changed.into_iter().map(|(key, now)| (key, now.and_then(|now| now.written)));
-        for changed in Vec::from_iter(changed.filter(|(key, now)| stored.get(key) != now.as_ref())).chunks(STATEMENT_ROWS) {
-            let outdated = Vec::from_iter(changed.iter().map(|(key, _)| *key).filter(|key| stored.contains_key(key)));
-            if !outdated.is_empty() {
-                self.query(&format!("DELETE {}", self.statements.spellings_of(outdated.into_iter()))).await?;
-            }
-            let values = Vec::from_iter(
-                changed.iter().filter_map(|(key, now)| Some(format!("({}, {})", self.statements.spelling_row(*key), (*now)?))),
+        for changed in Vec::from_iter(changed.filter(|(key, now)| stored.get(key) != now.as_ref()))
+            .chunks(STATEMENT_ROWS)
+        {
+            let outdated = Vec::from_iter(
+                changed.iter().map(|(key, _)| *key).filter(|key| stored.contains_key(key)),
             );
+            if !outdated.is_empty() {
+                self.query(&format!(
+                    "DELETE {}",
+                    self.statements.spellings_of(outdated.into_iter())
+                ))
+                .await?;
+            }
+            let values = Vec::from_iter(changed.iter().filter_map(|(key, now)| {
+                Some(format!("({}, {})", self.statements.spelling_row(*key), (*now)?))
+            }));
             if !values.is_empty() {
-                self.query(&format!("INSERT INTO {} (sink, changes) VALUES {}", self.statements.progress(), values.join(","))).await?;
+                self.query(&format!(
+                    "INSERT INTO {} (sink, changes) VALUES {}",
+                    self.statements.progress(),
+                    values.join(",")
+                ))
+                .await?;
             }
         }
         Ok(deletes)
@@ -151,14 +194,19 @@ impl DatabaseWriter {
 
     async fn stored_spellings(&mut self, rows: [&[RowChange]; 2]) -> Result<HashMap<u128, i64>> {
         let mut stored = HashMap::new();
-        if self.query(&format!("SELECT 1 {} LIMIT 1", self.statements.all_spellings())).await?.is_empty() {
+        if self
+            .query(&format!("SELECT 1 {} LIMIT 1", self.statements.all_spellings()))
+            .await?
+            .is_empty()
+        {
             return Ok(stored);
         }
         for rows in rows.into_iter().flat_map(|rows| rows.chunks(STATEMENT_ROWS)) {
             let keys = self.statements.spellings_of(rows.iter().map(|row| row.spelling.canonical));
             let found = self.query(&format!("SELECT right(sink, 32), changes {keys}")).await?;
-            stored
-                .extend(found.iter().filter_map(|row| u128::from_str_radix(field(row, 0), 16).ok().zip(field(row, 1).parse::<i64>().ok())));
+            stored.extend(found.iter().filter_map(|row| {
+                u128::from_str_radix(field(row, 0), 16).ok().zip(field(row, 1).parse::<i64>().ok())
+            }));
         }
         Ok(stored)
     }

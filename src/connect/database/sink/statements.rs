@@ -29,19 +29,43 @@ impl SinkSqlBuilder {
     pub fn column_type(&self, at: usize) -> String {
         let data_type = &self.columns[at].data_type;
         let is_key = self.options.key.contains(&at);
-        let texts = self.options.key.iter().map(|at| &self.columns[*at].data_type).filter(|of| !of.is_number()).count().max(1);
-        let key_chars = (MYSQL_KEY_BYTES.saturating_sub(self.options.key.len().saturating_sub(texts) * 30) / 4 / texts).min(255);
+        let texts = self
+            .options
+            .key
+            .iter()
+            .map(|at| &self.columns[*at].data_type)
+            .filter(|of| !of.is_number())
+            .count()
+            .max(1);
+        let key_chars = (MYSQL_KEY_BYTES
+            .saturating_sub(self.options.key.len().saturating_sub(texts) * 30)
+            / 4
+            / texts)
+            .min(255);
         let name = sql_types::sql_name(data_type);
         if self.is_postgres() {
             if is_key && *data_type == sql_types::JSON {
                 return "jsonb".into();
             }
-            return if name.starts_with("struct") || name.starts_with("map") { "text".into() } else { name };
+            return if name.starts_with("struct") || name.starts_with("map") {
+                "text".into()
+            } else {
+                name
+            };
         }
         let text = match data_type {
-            DataType::Boolean | DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Float64 | DataType::Date32 => return name,
-            DataType::Decimal128(digits, scale @ 0..=30) => return format!("decimal({digits}, {scale})"),
-            DataType::Decimal128(..) | DataType::Decimal256(..) | &sql_types::NUMERIC => return "decimal(65, 30)".into(),
+            DataType::Boolean
+            | DataType::Int16
+            | DataType::Int32
+            | DataType::Int64
+            | DataType::Float64
+            | DataType::Date32 => return name,
+            DataType::Decimal128(digits, scale @ 0..=30) => {
+                return format!("decimal({digits}, {scale})");
+            }
+            DataType::Decimal128(..) | DataType::Decimal256(..) | &sql_types::NUMERIC => {
+                return "decimal(65, 30)".into();
+            }
             DataType::Float32 => return "float".into(),
             DataType::Time64(_) => return "time(6)".into(),
             DataType::Timestamp(..) => return "datetime(6)".into(),
@@ -51,7 +75,10 @@ impl SinkSqlBuilder {
             _ => "longtext",
         };
         // In the default collation, keys that differ in case or accents would be one row.
-        format!("{text} CHARACTER SET utf8mb4 COLLATE {}", if self.is_mariadb { "utf8mb4_nopad_bin" } else { "utf8mb4_0900_bin" })
+        format!(
+            "{text} CHARACTER SET utf8mb4 COLLATE {}",
+            if self.is_mariadb { "utf8mb4_nopad_bin" } else { "utf8mb4_0900_bin" }
+        )
     }
 
     pub fn is_postgres(&self) -> bool {
@@ -70,7 +97,10 @@ impl SinkSqlBuilder {
         self.options.dialect.identifier(&self.columns[at].name)
     }
 
-    pub fn list(columns: impl IntoIterator<Item = usize>, item: impl Fn(usize) -> String) -> String {
+    pub fn list(
+        columns: impl IntoIterator<Item = usize>,
+        item: impl Fn(usize) -> String,
+    ) -> String {
         columns.into_iter().map(item).collect::<Vec<_>>().join(", ")
     }
 
@@ -89,14 +119,20 @@ impl SinkSqlBuilder {
             ),
             DatabaseDialect::MySql => {
                 let seconds = (millis * 9 / 10_000).max(1);
-                format!("SET innodb_lock_wait_timeout = {seconds}, lock_wait_timeout = {seconds}, wait_timeout = {}", 10 * seconds)
+                format!(
+                    "SET innodb_lock_wait_timeout = {seconds}, lock_wait_timeout = {seconds}, wait_timeout = {}",
+                    10 * seconds
+                )
             }
         }
     }
 
     pub fn begin(&self) -> String {
         if self.is_postgres() {
-            format!("BEGIN ISOLATION LEVEL READ COMMITTED; SET CONSTRAINTS ALL DEFERRED; {}", self.settings())
+            format!(
+                "BEGIN ISOLATION LEVEL READ COMMITTED; SET CONSTRAINTS ALL DEFERRED; {}",
+                self.settings()
+            )
         } else {
             "START TRANSACTION".into()
         }
@@ -107,28 +143,50 @@ impl SinkSqlBuilder {
         let dialect = self.options.dialect;
         match dialect {
             DatabaseDialect::Postgres => {
-                format!("SELECT relkind FROM pg_class WHERE oid = to_regclass({})", dialect.literal(&dialect.table(table)))
+                format!(
+                    "SELECT relkind FROM pg_class WHERE oid = to_regclass({})",
+                    dialect.literal(&dialect.table(table))
+                )
             }
-            DatabaseDialect::MySql => format!("SELECT engine FROM information_schema.tables WHERE {}", self.is_table(table)),
+            DatabaseDialect::MySql => format!(
+                "SELECT engine FROM information_schema.tables WHERE {}",
+                self.is_table(table)
+            ),
         }
     }
 
     pub fn is_table(&self, table: &TableName) -> String {
         let dialect = self.options.dialect;
-        format!("table_schema = {} AND table_name = {}", dialect.literal(&table.schema), dialect.literal(&table.name))
+        format!(
+            "table_schema = {} AND table_name = {}",
+            dialect.literal(&table.schema),
+            dialect.literal(&table.name)
+        )
     }
 
     pub fn create_target(&self) -> String {
         let column = |at: usize| format!("{} {}", self.name(at), self.column_type(at));
-        let key = if self.options.key.is_empty() { String::new() } else { format!(", PRIMARY KEY ({})", self.key(|at| self.name(at))) };
-        format!("CREATE TABLE IF NOT EXISTS {} ({}{key})", self.target(), Self::list(0..self.columns.len(), column))
+        let key = if self.options.key.is_empty() {
+            String::new()
+        } else {
+            format!(", PRIMARY KEY ({})", self.key(|at| self.name(at)))
+        };
+        format!(
+            "CREATE TABLE IF NOT EXISTS {} ({}{key})",
+            self.target(),
+            Self::list(0..self.columns.len(), column)
+        )
     }
 
     /// Statements that fail if the target lacks a column, a privilege or, in PostgreSQL, the key. They change nothing.
     pub fn probes(&self) -> Vec<String> {
         let (head, tail) = self.insert();
-        let insert = format!("EXPLAIN {head}({}){tail}", Self::list(0..self.columns.len(), |_| "DEFAULT".into()));
-        let delete = (!self.options.key.is_empty()).then(|| format!("EXPLAIN DELETE FROM {} WHERE false", self.target()));
+        let insert = format!(
+            "EXPLAIN {head}({}){tail}",
+            Self::list(0..self.columns.len(), |_| "DEFAULT".into())
+        );
+        let delete = (!self.options.key.is_empty())
+            .then(|| format!("EXPLAIN DELETE FROM {} WHERE false", self.target()));
         std::iter::once(insert).chain(delete).collect()
     }
 
@@ -144,16 +202,25 @@ impl SinkSqlBuilder {
     pub fn check_mysql_table(&self, engine: &str, unique_keys: &[(&str, &str)]) -> Result<()> {
         let table = &self.options.table;
         if engine != "InnoDB" {
-            return Err(not_ready(format!("{table} is not an InnoDB table, so it has no transactions"), "Write into an InnoDB table."));
+            return Err(not_ready(
+                format!("{table} is not an InnoDB table, so it has no transactions"),
+                "Write into an InnoDB table.",
+            ));
         }
         if self.options.key.is_empty() {
             return Ok(());
         }
-        let ours =
-            |columns: &mut dyn Iterator<Item = usize>| columns.map(|at| self.columns[at].name.to_lowercase()).collect::<BTreeSet<_>>();
-        let (key, written) = (ours(&mut self.options.key.iter().copied()), ours(&mut (0..self.columns.len())));
+        let ours = |columns: &mut dyn Iterator<Item = usize>| {
+            columns.map(|at| self.columns[at].name.to_lowercase()).collect::<BTreeSet<_>>()
+        };
+        let (key, written) =
+            (ours(&mut self.options.key.iter().copied()), ours(&mut (0..self.columns.len())));
         let columns = |index: &str| {
-            unique_keys.iter().filter(|(name, _)| *name == index).map(|(_, column)| column.to_lowercase()).collect::<BTreeSet<_>>()
+            unique_keys
+                .iter()
+                .filter(|(name, _)| *name == index)
+                .map(|(_, column)| column.to_lowercase())
+                .collect::<BTreeSet<_>>()
         };
         if !unique_keys.iter().any(|(index, _)| columns(index) == key) {
             return Err(not_ready(
@@ -161,9 +228,13 @@ impl SinkSqlBuilder {
                 "Add one, or change primary_key.",
             ));
         }
-        match unique_keys.iter().find(|(index, _)| !columns(index).is_superset(&key) && columns(index).is_subset(&written)) {
+        match unique_keys.iter().find(|(index, _)| {
+            !columns(index).is_superset(&key) && columns(index).is_subset(&written)
+        }) {
             Some((index, _)) => Err(not_ready(
-                format!("unique key \"{index}\" of table {table} would let an upsert overwrite another row"),
+                format!(
+                    "unique key \"{index}\" of table {table} would let an upsert overwrite another row"
+                ),
                 "Make it a plain index.",
             )),
             None => Ok(()),
@@ -171,20 +242,39 @@ impl SinkSqlBuilder {
     }
 
     pub fn create_progress(&self) -> String {
-        format!("CREATE TABLE IF NOT EXISTS {} (sink varchar(128) PRIMARY KEY, changes bigint NOT NULL)", self.progress())
+        format!(
+            "CREATE TABLE IF NOT EXISTS {} (sink varchar(128) PRIMARY KEY, changes bigint NOT NULL)",
+            self.progress()
+        )
     }
 
     pub fn enter_position(&self, sink: &str, first: i64) -> String {
-        let if_there = if self.is_postgres() { "ON CONFLICT DO NOTHING" } else { "ON DUPLICATE KEY UPDATE sink = sink" };
-        format!("INSERT INTO {} (sink, changes) VALUES ({}, {first}) {if_there}", self.progress(), self.options.dialect.literal(sink))
+        let if_there = if self.is_postgres() {
+            "ON CONFLICT DO NOTHING"
+        } else {
+            "ON DUPLICATE KEY UPDATE sink = sink"
+        };
+        format!(
+            "INSERT INTO {} (sink, changes) VALUES ({}, {first}) {if_there}",
+            self.progress(),
+            self.options.dialect.literal(sink)
+        )
     }
 
     pub fn read_position(&self, sink: &str) -> String {
-        format!("SELECT changes FROM {} WHERE sink = {} FOR UPDATE", self.progress(), self.options.dialect.literal(sink))
+        format!(
+            "SELECT changes FROM {} WHERE sink = {} FOR UPDATE",
+            self.progress(),
+            self.options.dialect.literal(sink)
+        )
     }
 
     pub fn write_position(&self, sink: &str, end: i64) -> String {
-        format!("UPDATE {} SET changes = {end} WHERE sink = {}", self.progress(), self.options.dialect.literal(sink))
+        format!(
+            "UPDATE {} SET changes = {end} WHERE sink = {}",
+            self.progress(),
+            self.options.dialect.literal(sink)
+        )
     }
 
     /// The SQL before and after the rows of an INSERT.
@@ -193,7 +283,9 @@ impl SinkSqlBuilder {
         let values: Vec<usize> = all.clone().filter(|at| !self.options.key.contains(at)).collect();
         let tail = match (self.options.dialect, &self.options.key[..], values.is_empty()) {
             (_, [], _) => String::new(),
-            (DatabaseDialect::Postgres, _, true) => format!(" ON CONFLICT ({}) DO NOTHING", self.key(|at| self.name(at))),
+            (DatabaseDialect::Postgres, _, true) => {
+                format!(" ON CONFLICT ({}) DO NOTHING", self.key(|at| self.name(at)))
+            }
             (DatabaseDialect::Postgres, _, false) => {
                 format!(
                     " ON CONFLICT ({}) DO UPDATE SET {}",
@@ -201,22 +293,38 @@ impl SinkSqlBuilder {
                     Self::list(values, |at| format!("{0} = excluded.{0}", self.name(at)))
                 )
             }
-            (DatabaseDialect::MySql, [key, ..], true) => format!(" ON DUPLICATE KEY UPDATE {0} = {0}", self.name(*key)),
+            (DatabaseDialect::MySql, [key, ..], true) => {
+                format!(" ON DUPLICATE KEY UPDATE {0} = {0}", self.name(*key))
+            }
             (DatabaseDialect::MySql, ..) => {
-                format!(" ON DUPLICATE KEY UPDATE {}", Self::list(values, |at| format!("{0} = VALUES({0})", self.name(at))))
+                format!(
+                    " ON DUPLICATE KEY UPDATE {}",
+                    Self::list(values, |at| format!("{0} = VALUES({0})", self.name(at)))
+                )
             }
         };
         let overriding = if self.is_postgres() { " OVERRIDING SYSTEM VALUE" } else { "" };
-        (format!("INSERT INTO {} ({}){overriding} VALUES ", self.target(), Self::list(all, |at| self.name(at))), tail)
+        (
+            format!(
+                "INSERT INTO {} ({}){overriding} VALUES ",
+                self.target(),
+                Self::list(all, |at| self.name(at))
+            ),
+            tail,
+        )
     }
 
     pub fn constant(&self, data_type: &DataType, text: &str) -> String {
         match (self.options.dialect, data_type) {
             (DatabaseDialect::MySql, DataType::Boolean) => (text == "t").to_string(),
             (DatabaseDialect::MySql, DataType::Binary) => format!("X'{}'", &text[2..]),
-            (DatabaseDialect::MySql, DataType::Timestamp(_, Some(_))) => DatabaseDialect::MySql.literal(text.trim_end_matches("+00")),
+            (DatabaseDialect::MySql, DataType::Timestamp(_, Some(_))) => {
+                DatabaseDialect::MySql.literal(text.trim_end_matches("+00"))
+            }
             // As a string it would be compared as a double.
-            (DatabaseDialect::MySql, numeric) if numeric.is_exact_number() && text.ends_with(|c: char| c.is_ascii_digit()) => {
+            (DatabaseDialect::MySql, numeric)
+                if numeric.is_exact_number() && text.ends_with(|c: char| c.is_ascii_digit()) =>
+            {
                 text.to_owned()
             }
             (dialect, _) => dialect.literal(text),

@@ -38,7 +38,10 @@ struct TargetColumn {
 
 impl DatabaseWriter {
     fn position_of(&self, name: &str) -> Option<usize> {
-        let is_same = |ours: &str| ours == name || !self.statements.is_postgres() && ours.to_lowercase() == name.to_lowercase();
+        let is_same = |ours: &str| {
+            ours == name
+                || !self.statements.is_postgres() && ours.to_lowercase() == name.to_lowercase()
+        };
         self.statements.columns.iter().position(|column| is_same(&column.name))
     }
 
@@ -89,19 +92,31 @@ impl DatabaseWriter {
     /// A type that holds the values of both sides, if the target's does not.
     fn widened(&self, at: usize, theirs: &DataType) -> Option<String> {
         let ours = &self.statements.columns[at].data_type;
-        let is_zone_new = matches!((ours, theirs), (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, None)));
-        if self.statements.is_postgres() && (is_zone_new || *ours == DataType::Boolean && *theirs == DataType::Int32) {
+        let is_zone_new = matches!(
+            (ours, theirs),
+            (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, None))
+        );
+        if self.statements.is_postgres()
+            && (is_zone_new || *ours == DataType::Boolean && *theirs == DataType::Int32)
+        {
             return Some(self.statements.column_type(at));
         }
         if holds(theirs, ours) || !theirs.is_number() && *theirs != DataType::Date32 {
             return None;
         }
         let wanted = match digits(ours).zip(digits(theirs)) {
-            _ if holds(ours, theirs) || ours.is_floating() && theirs.is_number() || *theirs == DataType::Float32 && ours.is_number() => {
+            _ if holds(ours, theirs)
+                || ours.is_floating() && theirs.is_number()
+                || *theirs == DataType::Float32 && ours.is_number() =>
+            {
                 self.statements.column_type(at)
             }
             Some((own, other)) => {
-                format!("decimal({}, {})", (i32::from(own.0.max(other.0)) + i32::from(own.1.max(other.1))).min(65), own.1.max(other.1))
+                format!(
+                    "decimal({}, {})",
+                    (i32::from(own.0.max(other.0)) + i32::from(own.1.max(other.1))).min(65),
+                    own.1.max(other.1)
+                )
             }
             None => return None,
         };
@@ -119,7 +134,11 @@ impl DatabaseWriter {
                 actions.push(format!("ADD COLUMN {name} {}", sql.column_type(at)));
                 continue;
             };
-            let Some(wanted) = theirs.data_type.as_ref().and_then(|theirs| self.widened(at, theirs)) else { continue };
+            let Some(wanted) =
+                theirs.data_type.as_ref().and_then(|theirs| self.widened(at, theirs))
+            else {
+                continue;
+            };
             actions.push(match &theirs.attributes {
                 _ if sql.is_postgres() => format!("ALTER COLUMN {name} TYPE {wanted} USING {name}::{wanted}"),
                 Some(attributes) => format!("MODIFY {name} {wanted}{attributes}"),
@@ -131,8 +150,10 @@ impl DatabaseWriter {
         }
         if !actions.is_empty() {
             // Statements of one message are one transaction.
-            let settings = if sql.is_postgres() { format!("{}; ", sql.settings()) } else { String::new() };
-            self.query(&format!("{settings}ALTER TABLE {} {}", sql.target(), actions.join(", "))).await?;
+            let settings =
+                if sql.is_postgres() { format!("{}; ", sql.settings()) } else { String::new() };
+            self.query(&format!("{settings}ALTER TABLE {} {}", sql.target(), actions.join(", ")))
+                .await?;
         }
         Ok(())
     }
@@ -140,23 +161,36 @@ impl DatabaseWriter {
     pub(super) async fn read_rules(&mut self) -> Result<TargetRules> {
         let mut rules = TargetRules::default();
         let is_postgres = self.statements.is_postgres();
-        for (at, column) in self.target_columns().await?.into_iter().filter(|(at, _)| self.statements.options.key.contains(at)) {
+        for (at, column) in self
+            .target_columns()
+            .await?
+            .into_iter()
+            .filter(|(at, _)| self.statements.options.key.contains(at))
+        {
             let ours = &self.statements.columns[at].data_type;
             let theirs = column.data_type.as_ref().unwrap_or(&DataType::Null);
             rules.float_keys.extend((!is_postgres && *theirs == DataType::Float32).then_some(at));
             let converted_back = format!("::text::{}", sql_types::sql_name(ours));
             let is_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
-            let is_padded = self.statements.columns[at].length.is_some_and(|length| length.blanks_ignored);
+            let is_padded =
+                self.statements.columns[at].length.is_some_and(|length| length.blanks_ignored);
             if *ours == DataType::Utf8
-                && (column.is_padded && !is_padded || !matches!(theirs, DataType::Utf8 | DataType::Null | DataType::Binary))
+                && (column.is_padded && !is_padded
+                    || !matches!(theirs, DataType::Utf8 | DataType::Null | DataType::Binary))
             {
                 rules.converted_keys.insert(at, theirs.clone());
             }
             let exact = match (ours, theirs) {
-                (DataType::Utf8, DataType::Utf8) if column.is_inexact && is_postgres => ["", "::text COLLATE \"C\""],
-                (DataType::Utf8, DataType::Utf8) if column.is_inexact => ["CAST(CONVERT(", " USING utf8mb4) AS BINARY)"],
+                (DataType::Utf8, DataType::Utf8) if column.is_inexact && is_postgres => {
+                    ["", "::text COLLATE \"C\""]
+                }
+                (DataType::Utf8, DataType::Utf8) if column.is_inexact => {
+                    ["CAST(CONVERT(", " USING utf8mb4) AS BINARY)"]
+                }
                 (_, DataType::Utf8) => continue,
-                (DataType::Utf8, DataType::Interval(_)) if !is_postgres => ["CAST(", " AS TIME(6))"],
+                (DataType::Utf8, DataType::Interval(_)) if !is_postgres => {
+                    ["CAST(", " AS TIME(6))"]
+                }
                 (DataType::Utf8, _) if theirs.is_number() || theirs.is_temporal() => ["", ""],
                 _ if rules.converted_keys.contains_key(&at) => continue,
                 _ if holds(theirs, ours) && !column.is_inexact
@@ -164,12 +198,20 @@ impl DatabaseWriter {
                 {
                     continue;
                 }
-                _ if is_postgres && (ours.is_number() && theirs.is_floating() || ours.is_floating() && theirs.is_number()) => {
+                _ if is_postgres
+                    && (ours.is_number() && theirs.is_floating()
+                        || ours.is_floating() && theirs.is_number()) =>
+                {
                     ["", "::text::numeric"]
                 }
                 _ if is_postgres && is_time(ours) && is_time(theirs) => ["", &converted_back],
                 (DataType::Timestamp(..), DataType::Date32) => ["CAST(", " AS DATETIME(6))"],
-                _ if ours == theirs || ours.is_number() && theirs.is_exact_number() || is_time(ours) && is_time(theirs) => ["", ""],
+                _ if ours == theirs
+                    || ours.is_number() && theirs.is_exact_number()
+                    || is_time(ours) && is_time(theirs) =>
+                {
+                    ["", ""]
+                }
                 (DataType::Time64(_), _) if theirs.is_temporal() => ["", ""],
                 _ => {
                     rules.unchecked_keys.push(at);
@@ -192,7 +234,9 @@ impl DatabaseWriter {
             ),
         };
         for key in self.query(&sql).await?.chunk_by(|a, b| a[0] == b[0]) {
-            let side = |at: usize| key.iter().map(|row| self.position_of(field(row, at))).collect::<Option<Vec<_>>>();
+            let side = |at: usize| {
+                key.iter().map(|row| self.position_of(field(row, at))).collect::<Option<Vec<_>>>()
+            };
             rules.self_references.extend(side(1).zip(side(2)).map(<[_; 2]>::from));
         }
         Ok(rules)
@@ -208,7 +252,11 @@ impl DatabaseWriter {
         let target = self.statements.target();
         let sql = match self.statements.is_postgres() {
             true => {
-                format!("SELECT {}::oid::int8 << 32 | {}::oid::int8", self.regclass(&self.statements.progress()), self.regclass(&target))
+                format!(
+                    "SELECT {}::oid::int8 << 32 | {}::oid::int8",
+                    self.regclass(&self.statements.progress()),
+                    self.regclass(&target)
+                )
             }
             false => format!(
                 "SELECT unix_timestamp(create_time) * if(EXISTS (SELECT 1 FROM {target}), 1, -1) FROM information_schema.tables WHERE {}",
@@ -234,7 +282,10 @@ impl DatabaseWriter {
     }
 
     pub(super) fn recreated(&self) -> Error {
-        let message = format!("table {} was recreated at the target, and may lack rows that were delivered", self.statements.options.table);
+        let message = format!(
+            "table {} was recreated at the target, and may lack rows that were delivered",
+            self.statements.options.table
+        );
         Error::user(TARGET_DIVERGED, message).with_hint(RESEND_HINT)
     }
 

@@ -52,7 +52,9 @@ impl<'a> PathItem<'a> {
     fn children(&self) -> impl Iterator<Item = Self> {
         let is_array = self.is(JsonKind::Array);
         let count = if is_array || self.is(JsonKind::Object) { self.json().len() } else { 0 };
-        (0..count).filter_map(move |at| self.part(|json| if is_array { json.element(at as i64) } else { Some(json.value(at)) }))
+        (0..count).filter_map(move |at| {
+            self.part(|json| if is_array { json.element(at as i64) } else { Some(json.value(at)) })
+        })
     }
 }
 
@@ -75,9 +77,14 @@ struct PathEvaluator<'a, 's> {
 }
 
 /// Appends the selected items in document order. After an error, `out` has those before it.
-pub(super) fn run<'a>(path: &JsonPath, input: PathInput<'a>, out: &mut Vec<PathItem<'a>>) -> Result<()> {
+pub(super) fn run<'a>(
+    path: &JsonPath,
+    input: PathInput<'a>,
+    out: &mut Vec<PathItem<'a>>,
+) -> Result<()> {
     let steps = &Cell::new(0);
-    let outcome = PathEvaluator { lax: path.lax, input, current: None, last: None, steps }.select(&path.root, out);
+    let outcome = PathEvaluator { lax: path.lax, input, current: None, last: None, steps }
+        .select(&path.root, out);
     if steps.get() > MAX_STEPS { Err(too_expensive()) } else { outcome }
 }
 
@@ -89,7 +96,9 @@ fn too_expensive() -> Error {
 /// Turns errors about the document into `None`.
 pub(super) fn suppressed<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
-        Err(error) if is_data_error(&error) && !matches!(error.sqlstate().0, "22000" | "2201B") => Ok(None),
+        Err(error) if is_data_error(&error) && !matches!(error.sqlstate().0, "22000" | "2201B") => {
+            Ok(None)
+        }
         other => other.map(Some),
     }
 }
@@ -106,27 +115,43 @@ fn number<'a>(value: Numeric) -> Result<PathItem<'a>> {
     computed(&value.to_string())
 }
 
-fn descendants<'a>(item: PathItem<'a>, level: usize, levels: &std::ops::RangeInclusive<usize>, out: &mut Vec<PathItem<'a>>) {
+fn descendants<'a>(
+    item: PathItem<'a>,
+    level: usize,
+    levels: &std::ops::RangeInclusive<usize>,
+    out: &mut Vec<PathItem<'a>>,
+) {
     let is_leaf = level > 0 && !item.is(JsonKind::Array) && !item.is(JsonKind::Object);
     if levels.contains(&level) || (is_leaf && *levels.start() == usize::MAX) {
         out.push(item.clone());
     }
-    item.children().filter(|_| level < *levels.end()).for_each(|child| descendants(child, level + 1, levels, out));
+    item.children()
+        .filter(|_| level < *levels.end())
+        .for_each(|child| descendants(child, level + 1, levels, out));
 }
 
-fn compare(left: &PathItem<'_>, operator: &str, right: &PathItem<'_>, zone: Option<Zone>) -> Result<Option<bool>> {
+fn compare(
+    left: &PathItem<'_>,
+    operator: &str,
+    right: &PathItem<'_>,
+    zone: Option<Zone>,
+) -> Result<Option<bool>> {
     let (a, b) = (left.json(), right.json());
     if operator == "starts with" {
-        return Ok((left.is(JsonKind::String) && right.is(JsonKind::String)).then(|| a.text().starts_with(b.text())));
+        return Ok((left.is(JsonKind::String) && right.is(JsonKind::String))
+            .then(|| a.text().starts_with(b.text())));
     }
     let ordering = match (left.time.as_ref().zip(right.time.as_ref()), a.kind(), b.kind()) {
         (Some((left, right)), ..) => datetime::compare(left, right, zone)?,
-        _ if left.is(JsonKind::String) && right.is(JsonKind::String) => Some(a.text().cmp(b.text())),
-        (_, JsonKind::Number, JsonKind::Number) => Some(order::numbers(a.text(), b.text())),
-        (_, JsonKind::True | JsonKind::False, JsonKind::True | JsonKind::False) | (_, JsonKind::Null, JsonKind::Null) => {
-            Some(a.kind().cmp(&b.kind()))
+        _ if left.is(JsonKind::String) && right.is(JsonKind::String) => {
+            Some(a.text().cmp(b.text()))
         }
-        (_, JsonKind::Null, _) | (_, _, JsonKind::Null) => return Ok(Some(matches!(operator, "!=" | "<>"))),
+        (_, JsonKind::Number, JsonKind::Number) => Some(order::numbers(a.text(), b.text())),
+        (_, JsonKind::True | JsonKind::False, JsonKind::True | JsonKind::False)
+        | (_, JsonKind::Null, JsonKind::Null) => Some(a.kind().cmp(&b.kind())),
+        (_, JsonKind::Null, _) | (_, _, JsonKind::Null) => {
+            return Ok(Some(matches!(operator, "!=" | "<>")));
+        }
         _ => None,
     };
     Ok(ordering.map(|ordering| match operator {
@@ -140,16 +165,29 @@ fn compare(left: &PathItem<'_>, operator: &str, right: &PathItem<'_>, zone: Opti
 }
 
 fn numeric_method<'a>(method: &str, item: Json<'_>) -> Result<PathItem<'a>> {
-    let wrong = || error("22036", format!("jsonpath item method .{method}() can only be applied to a numeric value"));
+    let wrong = || {
+        error(
+            "22036",
+            format!("jsonpath item method .{method}() can only be applied to a numeric value"),
+        )
+    };
     match (method, item.kind()) {
-        ("double", JsonKind::String) => {
-            computed(&item.text().trim().parse::<f64>().ok().filter(|v| v.is_finite()).ok_or_else(wrong)?.to_string())
-        }
+        ("double", JsonKind::String) => computed(
+            &item
+                .text()
+                .trim()
+                .parse::<f64>()
+                .ok()
+                .filter(|v| v.is_finite())
+                .ok_or_else(wrong)?
+                .to_string(),
+        ),
         ("double", JsonKind::Number) => computed(item.text()),
         ("abs", JsonKind::Number) => computed(item.text().trim_start_matches('-')),
-        (_, JsonKind::Number) => {
-            number(Numeric::parse(item.text())?.round(0, if method == "ceiling" { Rounding::Ceiling } else { Rounding::Floor })?)
-        }
+        (_, JsonKind::Number) => number(
+            Numeric::parse(item.text())?
+                .round(0, if method == "ceiling" { Rounding::Ceiling } else { Rounding::Floor })?,
+        ),
         _ => Err(wrong()),
     }
 }
@@ -164,7 +202,11 @@ impl<'a> PathEvaluator<'a, '_> {
     fn unwrapped(self, items: Vec<PathItem<'a>>) -> Vec<PathItem<'a>> {
         let mut out = Vec::with_capacity(items.len());
         for item in items {
-            if self.lax && item.is(JsonKind::Array) { out.extend(item.children()) } else { out.push(item) }
+            if self.lax && item.is(JsonKind::Array) {
+                out.extend(item.children())
+            } else {
+                out.push(item)
+            }
         }
         out
     }
@@ -184,14 +226,26 @@ impl<'a> PathEvaluator<'a, '_> {
     fn select(self, expr: &PathExpr, out: &mut Vec<PathItem<'a>>) -> Result<()> {
         let item = match expr {
             PathExpr::Document => PathItem::borrowed(self.input.document),
-            PathExpr::Current => self.current.cloned().ok_or_else(|| error("42601", "@ is not allowed in root expressions"))?,
-            PathExpr::Last => computed(&self.last.ok_or_else(|| error("42601", "LAST is allowed only in array subscripts"))?.to_string())?,
+            PathExpr::Current => self
+                .current
+                .cloned()
+                .ok_or_else(|| error("42601", "@ is not allowed in root expressions"))?,
+            PathExpr::Last => computed(
+                &self
+                    .last
+                    .ok_or_else(|| error("42601", "LAST is allowed only in array subscripts"))?
+                    .to_string(),
+            )?,
             PathExpr::Literal(value) => PathItem::owned(value.clone()),
             PathExpr::Variable(name) => {
                 let value = self.input.variables.and_then(|variables| variables.get(name));
-                PathItem::borrowed(value.ok_or_else(|| error("42704", format!("could not find jsonpath variable \"{name}\"")))?)
+                PathItem::borrowed(value.ok_or_else(|| {
+                    error("42704", format!("could not find jsonpath variable \"{name}\""))
+                })?)
             }
-            PathExpr::Predicate(predicate) => computed(&self.test(predicate)?.map_or("null".into(), |truth| truth.to_string()))?,
+            PathExpr::Predicate(predicate) => {
+                computed(&self.test(predicate)?.map_or("null".into(), |truth| truth.to_string()))?
+            }
             PathExpr::Access(root, accessors) => {
                 let mut items = Vec::new();
                 let outcome = self.select(root, &mut items);
@@ -208,7 +262,8 @@ impl<'a> PathEvaluator<'a, '_> {
                 return Ok(());
             }
             PathExpr::Arithmetic(left, operator, right) => {
-                let (left, right) = (self.single_number(left, "22038")?, self.single_number(right, "22038")?);
+                let (left, right) =
+                    (self.single_number(left, "22038")?, self.single_number(right, "22038")?);
                 let value = match *operator {
                     "+" => left.add(&right),
                     "-" => left.subtract(&right),
@@ -224,17 +279,28 @@ impl<'a> PathEvaluator<'a, '_> {
     }
 
     /// Structural errors are ignored if `tolerant`.
-    fn follow(self, items: Vec<PathItem<'a>>, accessors: &[PathAccessor], tolerant: bool, out: &mut Vec<PathItem<'a>>) -> Result<()> {
+    fn follow(
+        self,
+        items: Vec<PathItem<'a>>,
+        accessors: &[PathAccessor],
+        tolerant: bool,
+        out: &mut Vec<PathItem<'a>>,
+    ) -> Result<()> {
         use PathAccessor::{AllElements, Descendants, Elements, Method};
         let Some((accessor, rest)) = accessors.split_first() else {
             out.extend(items);
             return Ok(());
         };
         let tolerant = tolerant || matches!(accessor, Descendants(_));
-        let takes_arrays = matches!(accessor, Descendants(_) | AllElements | Elements(_) | Method("type" | "size"));
+        let takes_arrays = matches!(
+            accessor,
+            Descendants(_) | AllElements | Elements(_) | Method("type" | "size")
+        );
         for item in if takes_arrays { items } else { self.unwrapped(items) } {
             let mut found = Vec::new();
-            if let (Some((state, problem)), false) = (self.access(item, accessor, &mut found)?, tolerant) {
+            if let (Some((state, problem)), false) =
+                (self.access(item, accessor, &mut found)?, tolerant)
+            {
                 return Err(error(state, format!("jsonpath {problem}")));
             }
             self.count(1 + found.len())?;
@@ -255,12 +321,21 @@ impl<'a> PathEvaluator<'a, '_> {
         match accessor {
             PathAccessor::Member(key) => match item.part(|object| object.get(key)) {
                 Some(value) => out.push(value),
-                None => return Ok(Some(("2203A", "member accessor requires an object that contains the key"))),
+                None => {
+                    return Ok(Some((
+                        "2203A",
+                        "member accessor requires an object that contains the key",
+                    )));
+                }
             },
             PathAccessor::AllMembers if !item.is(JsonKind::Object) => {
                 return Ok(Some(("2203C", "wildcard member accessor requires an object")));
             }
-            PathAccessor::AllElements | PathAccessor::Elements(_) | PathAccessor::Method("size") if !is_array && !self.lax => {
+            PathAccessor::AllElements
+            | PathAccessor::Elements(_)
+            | PathAccessor::Method("size")
+                if !is_array && !self.lax =>
+            {
                 return Ok(Some(("22039", "array accessor requires an array")));
             }
             PathAccessor::AllElements if !is_array => out.push(item),
@@ -272,23 +347,39 @@ impl<'a> PathEvaluator<'a, '_> {
                     let first = self.index(first, size)?;
                     let last = last.as_ref().map_or(Ok(first), |last| self.index(last, size))?;
                     is_outside |= first < 0 || first > last || last >= size;
-                    let element = |at: i64| if is_array { item.part(|array| array.element(at)) } else { Some(item.clone()) };
+                    let element = |at: i64| {
+                        if is_array {
+                            item.part(|array| array.element(at))
+                        } else {
+                            Some(item.clone())
+                        }
+                    };
                     out.extend((first.max(0)..=last.min(size - 1)).filter_map(element));
                 }
                 return Ok(is_outside.then_some(("22033", "array subscript is out of bounds")));
             }
             PathAccessor::Filter(predicate) => {
-                let passes = PathEvaluator { current: Some(&item), ..self }.test(predicate)? == Some(true);
+                let passes =
+                    PathEvaluator { current: Some(&item), ..self }.test(predicate)? == Some(true);
                 out.extend(passes.then_some(item));
             }
             PathAccessor::DateTime(template) if item.is(JsonKind::String) => {
                 let time = datetime::parse(item.json().text(), template.as_deref())?;
-                out.push(PathItem { time: Some(time), ..computed(&format!("\"{}\"", datetime::text(&time)))? });
+                out.push(PathItem {
+                    time: Some(time),
+                    ..computed(&format!("\"{}\"", datetime::text(&time)))?
+                });
             }
-            PathAccessor::DateTime(_) => return Err(error("22031", "jsonpath item method .datetime() can only be applied to a string")),
-            PathAccessor::Method("type") => {
-                out.push(computed(&format!("\"{}\"", item.time.as_ref().map_or(item.json().kind().name(), datetime::type_name)))?)
+            PathAccessor::DateTime(_) => {
+                return Err(error(
+                    "22031",
+                    "jsonpath item method .datetime() can only be applied to a string",
+                ));
             }
+            PathAccessor::Method("type") => out.push(computed(&format!(
+                "\"{}\"",
+                item.time.as_ref().map_or(item.json().kind().name(), datetime::type_name)
+            ))?),
             PathAccessor::Method("size") => out.push(computed(&size.to_string())?),
             PathAccessor::Method("keyvalue") => self.pairs(&item, out)?,
             PathAccessor::Method(method) => out.push(numeric_method(method, item.json())?),
@@ -297,18 +388,27 @@ impl<'a> PathEvaluator<'a, '_> {
     }
 
     fn index(self, subscript: &PathExpr, size: i64) -> Result<i64> {
-        let value = PathEvaluator { last: Some(size - 1), ..self }.single_number(subscript, "22033")?;
+        let value =
+            PathEvaluator { last: Some(size - 1), ..self }.single_number(subscript, "22033")?;
         let index = value.round(0, Rounding::TowardZero)?.to_integer::<i32>("integer").ok();
-        index.map(i64::from).ok_or_else(|| error("22033", "jsonpath array subscript is out of integer range"))
+        index
+            .map(i64::from)
+            .ok_or_else(|| error("22033", "jsonpath array subscript is out of integer range"))
     }
 
     /// `.keyvalue()`. An object's `id` is its offset in the document.
     fn pairs(self, item: &PathItem<'a>, out: &mut Vec<PathItem<'a>>) -> Result<()> {
         if !item.is(JsonKind::Object) {
-            return Err(error("2203C", "jsonpath item method .keyvalue() can only be applied to an object"));
+            return Err(error(
+                "2203C",
+                "jsonpath item method .keyvalue() can only be applied to an object",
+            ));
         }
         let (document, start) = (self.input.document.0.as_ptr_range(), item.bytes.as_ptr());
-        let id = json::parse(&if document.contains(&start) { start.addr() - document.start.addr() } else { 0 }.to_string())?;
+        let id = json::parse(
+            &if document.contains(&start) { start.addr() - document.start.addr() } else { 0 }
+                .to_string(),
+        )?;
         for (key, value) in item.json().fields() {
             let mut pair = ObjectBuilder::default();
             json::build::string(key, pair.value("key"));
@@ -321,7 +421,9 @@ impl<'a> PathEvaluator<'a, '_> {
 
     /// Whether any outcome is true. In strict mode an unknown one takes precedence.
     fn any(self, outcomes: impl Iterator<Item = Option<bool>>) -> Option<bool> {
-        let (found, unknown) = outcomes.fold((false, false), |(found, unknown), o| (found || o == Some(true), unknown || o.is_none()));
+        let (found, unknown) = outcomes.fold((false, false), |(found, unknown), o| {
+            (found || o == Some(true), unknown || o.is_none())
+        });
         (!unknown || (found && self.lax)).then_some(found)
     }
 
@@ -330,7 +432,9 @@ impl<'a> PathEvaluator<'a, '_> {
         Ok(match predicate {
             PathPredicate::Logical(decisive, left, right) => match self.test(left)? {
                 left if left == Some(*decisive) => left,
-                left => self.test(right)?.and_then(|right| if right == *decisive { Some(right) } else { left }),
+                left => self
+                    .test(right)?
+                    .and_then(|right| if right == *decisive { Some(right) } else { left }),
             },
             PathPredicate::Not(inner) => self.test(inner)?.map(|truth| !truth),
             PathPredicate::IsUnknown(inner) => Some(self.test(inner)?.is_none()),
@@ -340,19 +444,34 @@ impl<'a> PathEvaluator<'a, '_> {
                 (is_complete || (self.lax && !items.is_empty())).then_some(!items.is_empty())
             }
             PathPredicate::Compare(left, operator, right) => {
-                let (Some(left), Some(right)) = (suppressed(self.operands(left))?, suppressed(self.operands(right))?) else {
+                let (Some(left), Some(right)) =
+                    (suppressed(self.operands(left))?, suppressed(self.operands(right))?)
+                else {
                     return Ok(None);
                 };
                 self.count(left.len().saturating_mul(right.len()))?;
-                let outcomes = left.iter().flat_map(|l| right.iter().map(|r| compare(l, operator, r, self.input.zone)));
+                let outcomes = left
+                    .iter()
+                    .flat_map(|l| right.iter().map(|r| compare(l, operator, r, self.input.zone)));
                 self.any(outcomes.collect::<Result<Vec<_>>>()?.into_iter())
             }
             PathPredicate::LikeRegex(path, pattern, flags) => {
                 // XQuery's flags: only with `s` does a dot match a newline.
-                let flags = flags.replace('s', "").replace('m', "w") + if flags.contains('s') { "" } else { "p" };
+                let flags = flags.replace('s', "").replace('m', "w")
+                    + if flags.contains('s') { "" } else { "p" };
                 let Some(items) = suppressed(self.operands(path))? else { return Ok(None) };
-                let test = |json: Json<'_>| (json.kind() == JsonKind::String).then(|| is_match(json.text(), pattern, &flags)).transpose();
-                self.any(items.iter().map(|item| test(item.json())).collect::<Result<Vec<_>>>()?.into_iter())
+                let test = |json: Json<'_>| {
+                    (json.kind() == JsonKind::String)
+                        .then(|| is_match(json.text(), pattern, &flags))
+                        .transpose()
+                };
+                self.any(
+                    items
+                        .iter()
+                        .map(|item| test(item.json()))
+                        .collect::<Result<Vec<_>>>()?
+                        .into_iter(),
+                )
             }
         })
     }

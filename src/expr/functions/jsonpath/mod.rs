@@ -38,9 +38,18 @@ struct PathSelection<'a> {
     silent: bool,
 }
 
-fn query<'a>(document: Json<'a>, path: &str, variables: Option<Json<'a>>, silent: bool, zone: Option<Zone>) -> Result<PathSelection<'a>> {
+fn query<'a>(
+    document: Json<'a>,
+    path: &str,
+    variables: Option<Json<'a>>,
+    silent: bool,
+    zone: Option<Zone>,
+) -> Result<PathSelection<'a>> {
     if variables.is_some_and(|variables| variables.kind() != JsonKind::Object) {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "\"vars\" argument is not an object"));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            "\"vars\" argument is not an object",
+        ));
     }
     let (path, mut items) = (parsed(path)?, Vec::new());
     let outcome = evaluate::run(&path, PathInput { document, variables, zone }, &mut items);
@@ -104,8 +113,18 @@ pub(super) fn all() -> Vec<Overload> {
         operators,
         with_optional_arguments!("jsonb_path_exists", "eddy_jsonb_path_exists_tz", Bool, exists),
         with_optional_arguments!("jsonb_path_match", "eddy_jsonb_path_match_tz", Bool, matches),
-        with_optional_arguments!("jsonb_path_query_array", "eddy_jsonb_path_query_array_tz", Jsonb, array),
-        with_optional_arguments!("jsonb_path_query_first", "eddy_jsonb_path_query_first_tz", Jsonb, first),
+        with_optional_arguments!(
+            "jsonb_path_query_array",
+            "eddy_jsonb_path_query_array_tz",
+            Jsonb,
+            array
+        ),
+        with_optional_arguments!(
+            "jsonb_path_query_first",
+            "eddy_jsonb_path_query_first_tz",
+            Jsonb,
+            first
+        ),
     ]
     .concat()
 }

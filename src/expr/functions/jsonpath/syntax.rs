@@ -7,7 +7,8 @@ use eddyline_types::{Error, Result, SqlState};
 const MAX_TERMS: usize = 500;
 
 /// Binary operators, weakest first.
-const OPERATORS: [&[&str]; 5] = [&["||"], &["&&"], &["==", "!=", "<>", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"]];
+const OPERATORS: [&[&str]; 5] =
+    [&["||"], &["&&"], &["==", "!=", "<>", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"]];
 const COMPARISONS: usize = 2;
 const METHODS: [&str; 7] = ["type", "size", "double", "ceiling", "floor", "abs", "keyvalue"];
 
@@ -54,7 +55,10 @@ pub(super) enum PathAccessor {
 
 pub(super) fn parse(text: &str) -> Result<JsonPath> {
     if text.trim().is_empty() {
-        return Err(Error::user(SqlState::INVALID_TEXT, format!("invalid input syntax for type jsonpath: \"{text}\"")));
+        return Err(Error::user(
+            SqlState::INVALID_TEXT,
+            format!("invalid input syntax for type jsonpath: \"{text}\""),
+        ));
     }
     let mut parser = PathParser { rest: text, terms: 0 };
     let lax = parser.eat("lax") || !parser.eat("strict");
@@ -73,7 +77,11 @@ fn boxed(predicate: PathPredicate) -> PathExpr {
 
 impl<'t> PathParser<'t> {
     fn error(&self) -> Error {
-        let place = self.rest.split_whitespace().next().map_or("end".to_owned(), |word| format!("or near \"{word}\""));
+        let place = self
+            .rest
+            .split_whitespace()
+            .next()
+            .map_or("end".to_owned(), |word| format!("or near \"{word}\""));
         Error::user(SqlState::SYNTAX_ERROR, format!("syntax error at {place} of jsonpath input"))
     }
 
@@ -87,14 +95,19 @@ impl<'t> PathParser<'t> {
     }
 
     fn take_while(&mut self, mut belongs: impl FnMut(char) -> bool) -> &'t str {
-        let (taken, rest) = self.rest.split_at(self.rest.find(|c| !belongs(c)).unwrap_or(self.rest.len()));
+        let (taken, rest) =
+            self.rest.split_at(self.rest.find(|c| !belongs(c)).unwrap_or(self.rest.len()));
         self.rest = rest;
         taken
     }
 
     fn count_term(&mut self) -> Result<()> {
         self.terms += 1;
-        if self.terms > MAX_TERMS { Err(Error::user(SqlState::STATEMENT_TOO_COMPLEX, "jsonpath is too complex")) } else { Ok(()) }
+        if self.terms > MAX_TERMS {
+            Err(Error::user(SqlState::STATEMENT_TOO_COMPLEX, "jsonpath is too complex"))
+        } else {
+            Ok(())
+        }
     }
 
     fn string(&mut self) -> Result<Vec<u8>> {
@@ -135,12 +148,20 @@ impl<'t> PathParser<'t> {
         }
         if level == COMPARISONS && self.eat("like_regex") {
             let pattern = self.name()?;
-            return Ok(boxed(PathPredicate::LikeRegex(left, pattern, if self.eat("flag") { self.name()? } else { String::new() })));
+            return Ok(boxed(PathPredicate::LikeRegex(
+                left,
+                pattern,
+                if self.eat("flag") { self.name()? } else { String::new() },
+            )));
         }
         while let Some(operator) = operators.iter().find(|operator| self.eat(operator)) {
             let right = self.binary(level + 1)?;
             left = match level {
-                ..COMPARISONS => boxed(PathPredicate::Logical(level == 0, self.predicate(left)?, self.predicate(right)?)),
+                ..COMPARISONS => boxed(PathPredicate::Logical(
+                    level == 0,
+                    self.predicate(left)?,
+                    self.predicate(right)?,
+                )),
                 COMPARISONS => boxed(PathPredicate::Compare(left, operator, right)),
                 _ => PathExpr::Arithmetic(Box::new(left), operator, Box::new(right)),
             };
@@ -168,35 +189,60 @@ impl<'t> PathParser<'t> {
             self.count_term()?;
             accessors.push(accessor);
         }
-        Ok(if accessors.is_empty() { primary } else { PathExpr::Access(Box::new(primary), accessors) })
-    }
-
-    fn primary(&mut self) -> Result<PathExpr> {
-        Ok(match ["$", "@", "last", "exists", "true", "false", "null"].into_iter().find(|token| self.eat(token)) {
-            Some("$") if self.rest.starts_with(|c: char| c.is_alphanumeric() || matches!(c, '_' | '"')) => PathExpr::Variable(self.name()?),
-            Some("$") => PathExpr::Document,
-            Some("@") => PathExpr::Current,
-            Some("last") => PathExpr::Last,
-            Some("exists") => boxed(PathPredicate::Exists(self.parenthesized()?)),
-            Some(word) => PathExpr::Literal(json::parse(word)?),
-            None if self.rest.starts_with('(') => self.parenthesized()?,
-            None if self.rest.starts_with('"') => PathExpr::Literal(self.string()?),
-            None => {
-                let mut previous = ' ';
-                let number = self.take_while(|c| {
-                    matches!((std::mem::replace(&mut previous, c), c), (_, '0'..='9' | '.' | 'e' | 'E') | ('e' | 'E', '+' | '-'))
-                });
-                PathExpr::Literal(json::parse(number).map_err(|_| self.error())?)
-            }
+        Ok(if accessors.is_empty() {
+            primary
+        } else {
+            PathExpr::Access(Box::new(primary), accessors)
         })
     }
 
+    fn primary(&mut self) -> Result<PathExpr> {
+        Ok(
+            match ["$", "@", "last", "exists", "true", "false", "null"]
+                .into_iter()
+                .find(|token| self.eat(token))
+            {
+                Some("$")
+                    if self
+                        .rest
+                        .starts_with(|c: char| c.is_alphanumeric() || matches!(c, '_' | '"')) =>
+                {
+                    PathExpr::Variable(self.name()?)
+                }
+                Some("$") => PathExpr::Document,
+                Some("@") => PathExpr::Current,
+                Some("last") => PathExpr::Last,
+                Some("exists") => boxed(PathPredicate::Exists(self.parenthesized()?)),
+                Some(word) => PathExpr::Literal(json::parse(word)?),
+                None if self.rest.starts_with('(') => self.parenthesized()?,
+                None if self.rest.starts_with('"') => PathExpr::Literal(self.string()?),
+                None => {
+                    let mut previous = ' ';
+                    let number = self.take_while(|c| {
+                        matches!(
+                            (std::mem::replace(&mut previous, c), c),
+                            (_, '0'..='9' | '.' | 'e' | 'E') | ('e' | 'E', '+' | '-')
+                        )
+                    });
+                    PathExpr::Literal(json::parse(number).map_err(|_| self.error())?)
+                }
+            },
+        )
+    }
+
     fn level(&mut self) -> Result<usize> {
-        if self.eat("last") { Ok(usize::MAX) } else { self.take_while(|c| c.is_ascii_digit()).parse().map_err(|_| self.error()) }
+        if self.eat("last") {
+            Ok(usize::MAX)
+        } else {
+            self.take_while(|c| c.is_ascii_digit()).parse().map_err(|_| self.error())
+        }
     }
 
     fn accessor(&mut self) -> Result<Option<PathAccessor>> {
-        let Some(token) = [".**", ".*", ".", "?", "["].into_iter().find(|token| self.eat(token)) else { return Ok(None) };
+        let Some(token) = [".**", ".*", ".", "?", "["].into_iter().find(|token| self.eat(token))
+        else {
+            return Ok(None);
+        };
         Ok(Some(match token {
             ".**" if self.eat("{") => {
                 let first = self.level()?;
@@ -207,7 +253,11 @@ impl<'t> PathParser<'t> {
             ".*" => PathAccessor::AllMembers,
             "." => match self.name()? {
                 name if name == "datetime" && self.eat("(") => {
-                    let template = if self.rest.trim_start().starts_with('"') { Some(self.name()?) } else { None };
+                    let template = if self.rest.trim_start().starts_with('"') {
+                        Some(self.name()?)
+                    } else {
+                        None
+                    };
                     self.expect(")").map(|()| PathAccessor::DateTime(template))?
                 }
                 name if self.eat("(") => {
@@ -217,12 +267,17 @@ impl<'t> PathParser<'t> {
                 }
                 name => PathAccessor::Member(name),
             },
-            "?" => PathAccessor::Filter(self.parenthesized().and_then(|inner| self.predicate(inner))?),
+            "?" => {
+                PathAccessor::Filter(self.parenthesized().and_then(|inner| self.predicate(inner))?)
+            }
             _ if self.eat("*") => self.expect("]").map(|()| PathAccessor::AllElements)?,
             _ => {
                 let mut ranges = Vec::new();
                 while ranges.is_empty() || self.eat(",") {
-                    ranges.push((self.binary(0)?, if self.eat("to") { Some(self.binary(0)?) } else { None }));
+                    ranges.push((
+                        self.binary(0)?,
+                        if self.eat("to") { Some(self.binary(0)?) } else { None },
+                    ));
                 }
                 self.expect("]").map(|()| PathAccessor::Elements(ranges))?
             }

@@ -16,9 +16,16 @@ impl IncrementalAggregate for BooleanAggregate {
         2
     }
 
-    fn update(&mut self, mut records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()> {
+    fn update(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        input: &AggRows<'_>,
+        arguments: &[ArrayRef],
+    ) -> Result<()> {
         let values = arguments[0].as_boolean().values();
-        input.each(|row, slot, weight| add(&mut records.of::<2>(slot)[usize::from(!values.value(row))], weight));
+        input.each(|row, slot, weight| {
+            add(&mut records.of::<2>(slot)[usize::from(!values.value(row))], weight)
+        });
         Ok(())
     }
 
@@ -26,7 +33,12 @@ impl IncrementalAggregate for BooleanAggregate {
         Ok(vec![records.counts(0), records.counts(1)])
     }
 
-    fn merge(&mut self, mut records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        slots: &[u32],
+        columns: &[ArrayRef],
+    ) -> Result<usize> {
         (0..2).for_each(|word| records.add_counts(slots, word, &columns[word]));
         Ok(2)
     }

@@ -16,7 +16,12 @@ impl IncrementalAggregate for CountAggregate {
         usize::from(!self.is_row_count)
     }
 
-    fn update(&mut self, mut records: GroupRecordsMut<'_>, input: &AggRows<'_>, _arguments: &[ArrayRef]) -> Result<()> {
+    fn update(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        input: &AggRows<'_>,
+        _arguments: &[ArrayRef],
+    ) -> Result<()> {
         if !self.is_row_count {
             input.each(|_, slot, weight| add(&mut records.of::<1>(slot)[0], weight));
         }
@@ -27,7 +32,12 @@ impl IncrementalAggregate for CountAggregate {
         Ok(vec![records.counts(0)])
     }
 
-    fn merge(&mut self, mut records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        slots: &[u32],
+        columns: &[ArrayRef],
+    ) -> Result<usize> {
         if !self.is_row_count {
             records.add_counts(slots, 0, &columns[0]);
         }

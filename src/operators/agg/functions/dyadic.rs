@@ -12,10 +12,14 @@ pub(super) struct DyadicRational {
 
 /// A finite double as an integer and a power of two.
 pub(super) fn split(value: f64) -> (i64, i32) {
-    let (biased, fraction) = ((value.to_bits() >> 52 & 0x7ff) as i32, (value.to_bits() & ((1 << 52) - 1)) as i64);
+    let (biased, fraction) =
+        ((value.to_bits() >> 52 & 0x7ff) as i32, (value.to_bits() & ((1 << 52) - 1)) as i64);
     let magnitude = if biased == 0 { fraction } else { fraction | 1 << 52 };
     let zeros = magnitude.trailing_zeros().min(52);
-    (if value < 0.0 { -(magnitude >> zeros) } else { magnitude >> zeros }, biased.max(1) - 1075 + zeros as i32)
+    (
+        if value < 0.0 { -(magnitude >> zeros) } else { magnitude >> zeros },
+        biased.max(1) - 1075 + zeros as i32,
+    )
 }
 
 impl DyadicRational {
@@ -37,9 +41,12 @@ impl DyadicRational {
         let top = if shift >= 0 { magnitude << shift } else { magnitude >> -shift };
         let (top, divisor) = (u128::try_from(top).unwrap_or(0), u128::from(divisor.unsigned_abs()));
         // The lowest bit is a sticky bit for the truncated digits, so ties round correctly.
-        let is_cut = top % divisor != 0 || magnitude.trailing_zeros().is_some_and(|zeros| (zeros as i64) < -shift);
+        let is_cut = top % divisor != 0
+            || magnitude.trailing_zeros().is_some_and(|zeros| (zeros as i64) < -shift);
         let power = (i64::from(self.exponent) - shift).clamp(-2000, 2000) as i32;
-        let value = ((top / divisor) | u128::from(is_cut)) as f64 * 2f64.powi(power / 2) * 2f64.powi(power - power / 2);
+        let value = ((top / divisor) | u128::from(is_cut)) as f64
+            * 2f64.powi(power / 2)
+            * 2f64.powi(power - power / 2);
         if self.mantissa.sign() == Sign::Minus { -value } else { value }
     }
 
@@ -58,8 +65,14 @@ impl DyadicRational {
 
     /// Decodes one number from the front of `bytes` and adds it.
     pub fn add_written(&mut self, bytes: &mut &[u8]) -> Result<()> {
-        let (exponent, length) = (i32::from_le_bytes(take(bytes)?), u32::from_le_bytes(take(bytes)?));
-        self.add(BigInt::from_signed_bytes_le(bytes.split_off(..length as usize).ok_or_else(truncated_state)?), exponent);
+        let (exponent, length) =
+            (i32::from_le_bytes(take(bytes)?), u32::from_le_bytes(take(bytes)?));
+        self.add(
+            BigInt::from_signed_bytes_le(
+                bytes.split_off(..length as usize).ok_or_else(truncated_state)?,
+            ),
+            exponent,
+        );
         Ok(())
     }
 }

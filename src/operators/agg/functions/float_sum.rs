@@ -41,11 +41,13 @@ fn total(words: &[u64]) -> f64 {
         (true, _, _) => f64::NAN,
         (false, true, _) => f64::INFINITY,
         (false, false, true) => f64::NEG_INFINITY,
-        (false, false, false) => match (f64::from_bits(words[0]) + f64::from_bits(words[1]), words[6] as i64) {
-            (sum, 0) => sum,
-            // Add halves, because the parts may overflow even if the sum does not.
-            (sum, carried) => (carried as f64 * (CARRIED / 2.0) + sum / 2.0) * 2.0,
-        },
+        (false, false, false) => {
+            match (f64::from_bits(words[0]) + f64::from_bits(words[1]), words[6] as i64) {
+                (sum, 0) => sum,
+                // Add halves, because the parts may overflow even if the sum does not.
+                (sum, carried) => (carried as f64 * (CARRIED / 2.0) + sum / 2.0) * 2.0,
+            }
+        }
     }
 }
 
@@ -54,7 +56,12 @@ impl IncrementalAggregate for FloatSum {
         7
     }
 
-    fn update(&mut self, mut records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()> {
+    fn update(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        input: &AggRows<'_>,
+        arguments: &[ArrayRef],
+    ) -> Result<()> {
         let wide = cast(&arguments[0], &DataType::Float64)?;
         let values = wide.as_primitive::<Float64Type>().values();
         input.each(|row, slot, weight| {
@@ -64,7 +71,8 @@ impl IncrementalAggregate for FloatSum {
                 f64::INFINITY => add(&mut words[3], weight),
                 f64::NEG_INFINITY => add(&mut words[4], weight),
                 v if (v * weight as f64).is_finite() => add_float(words, v * weight as f64),
-                v => (0..weight.unsigned_abs()).for_each(|_| add_float(words, if weight < 0 { -v } else { v })),
+                v => (0..weight.unsigned_abs())
+                    .for_each(|_| add_float(words, if weight < 0 { -v } else { v })),
             }
             add(&mut words[5], weight);
         });
@@ -72,11 +80,20 @@ impl IncrementalAggregate for FloatSum {
     }
 
     fn state(&self, records: GroupRecords<'_>) -> Result<Vec<ArrayRef>> {
-        let float = |word: usize| -> ArrayRef { Arc::new(Float64Array::from_iter_values(records.iter().map(|r| f64::from_bits(r[word])))) };
+        let float = |word: usize| -> ArrayRef {
+            Arc::new(Float64Array::from_iter_values(
+                records.iter().map(|r| f64::from_bits(r[word])),
+            ))
+        };
         Ok((0..2).map(float).chain((2..7).map(|word| records.counts(word))).collect())
     }
 
-    fn merge(&mut self, mut records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        slots: &[u32],
+        columns: &[ArrayRef],
+    ) -> Result<usize> {
         let [sums, lost] = [0, 1].map(|word| columns[word].as_primitive::<Float64Type>().values());
         for (row, slot) in slots.iter().enumerate() {
             let words = records.of::<7>(*slot as usize);
@@ -90,7 +107,8 @@ impl IncrementalAggregate for FloatSum {
     fn results(&self, records: GroupRecords<'_>, _overflows: &mut Vec<usize>) -> Result<ArrayRef> {
         let result = |words: &[u64]| {
             let count = words[5] as i64;
-            (count > 0).then(|| if self.is_average { total(words) / count as f64 } else { total(words) })
+            (count > 0)
+                .then(|| if self.is_average { total(words) / count as f64 } else { total(words) })
         };
         Ok(cast(&records.iter().map(result).collect::<Float64Array>(), &self.output)?)
     }

@@ -18,7 +18,11 @@ pub struct MinMaxAggregate {
 
 impl MinMaxAggregate {
     pub fn new(of: &DataType, is_max: bool) -> Result<Self> {
-        Ok(MinMaxAggregate { is_max, codec: ValueCodec::new(of.clone())?, bytes: ByteArena::default() })
+        Ok(MinMaxAggregate {
+            is_max,
+            codec: ValueCodec::new(of.clone())?,
+            bytes: ByteArena::default(),
+        })
     }
 
     /// Makes a value the group's result.
@@ -41,7 +45,12 @@ impl IncrementalAggregate for MinMaxAggregate {
         if self.codec.is_fixed() { 3 } else { 1 }
     }
 
-    fn update(&mut self, mut records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()> {
+    fn update(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        input: &AggRows<'_>,
+        arguments: &[ArrayRef],
+    ) -> Result<()> {
         let (is_max, mut result) = (self.is_max, Ok(()));
         match self.codec.values(&arguments[0])? {
             OrderedValues::Fixed(values) => input.each(|row, slot, _| {
@@ -54,7 +63,11 @@ impl IncrementalAggregate for MinMaxAggregate {
             }),
             OrderedValues::Bytes(values) => input.each(|row, slot, _| {
                 let (word, new) = (&mut records.of::<1>(slot)[0], values.row(row).data());
-                if self.bytes.get(*word).is_none_or(|old| if is_max { new > old } else { new < old }) {
+                if self
+                    .bytes
+                    .get(*word)
+                    .is_none_or(|old| if is_max { new > old } else { new < old })
+                {
                     match self.bytes.put(new) {
                         Ok(reference) => *word = reference,
                         Err(error) => result = Err(error),
@@ -69,7 +82,12 @@ impl IncrementalAggregate for MinMaxAggregate {
         Ok(vec![self.results(records, &mut Vec::new())?])
     }
 
-    fn merge(&mut self, records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(
+        &mut self,
+        records: GroupRecordsMut<'_>,
+        slots: &[u32],
+        columns: &[ArrayRef],
+    ) -> Result<usize> {
         let select = columns[0].nulls().map(NullBuffer::inner);
         self.update(records, &AggRows { slots, select, weights: None }, columns).map(|()| 1)
     }
@@ -79,7 +97,10 @@ impl IncrementalAggregate for MinMaxAggregate {
             return self.codec.bytes_column(records.iter().map(|words| self.bytes.get(words[0])));
         }
         let nulls: NullBuffer = records.iter().map(|words| words[2] != 0).collect();
-        self.codec.fixed_column(records.iter().map(read128).collect(), Some(nulls).filter(|nulls| nulls.null_count() > 0))
+        self.codec.fixed_column(
+            records.iter().map(read128).collect(),
+            Some(nulls).filter(|nulls| nulls.null_count() > 0),
+        )
     }
 
     fn is_zero(&self, _words: &[u64]) -> bool {

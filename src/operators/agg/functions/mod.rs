@@ -26,13 +26,23 @@ pub trait IncrementalAggregate: Send {
     fn words(&self) -> usize;
 
     /// Folds rows into their groups. Selected rows have no NULL arguments.
-    fn update(&mut self, records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()>;
+    fn update(
+        &mut self,
+        records: GroupRecordsMut<'_>,
+        input: &AggRows<'_>,
+        arguments: &[ArrayRef],
+    ) -> Result<()>;
 
     /// The state of records, as the columns of [`AggCall::state_fields`].
     fn state(&self, records: GroupRecords<'_>) -> Result<Vec<ArrayRef>>;
 
     /// Merges state columns into records and returns the number of columns consumed.
-    fn merge(&mut self, records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize>;
+    fn merge(
+        &mut self,
+        records: GroupRecordsMut<'_>,
+        slots: &[u32],
+        columns: &[ArrayRef],
+    ) -> Result<usize>;
 
     /// The result of each record. One that is out of range is NULL, and its position is pushed to `overflows`.
     fn results(&self, records: GroupRecords<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef>;
@@ -57,20 +67,40 @@ pub trait IncrementalAggregate: Send {
 }
 
 /// The accumulator of a call; `None` if the function does not take the type.
-pub fn of_call(call: &AggCall, argument: Option<&DataType>) -> Result<Option<Box<dyn IncrementalAggregate>>> {
+pub fn of_call(
+    call: &AggCall,
+    argument: Option<&DataType>,
+) -> Result<Option<Box<dyn IncrementalAggregate>>> {
     use AggFunction::{Avg, BoolAnd, BoolOr, CoMoment, Count, Max, Min, OrderedSet, Sum};
     let (is_average, output) = (call.function == Avg, call.output.clone());
     let counts_nan = matches!(argument, Some(DataType::Decimal128(..)));
     Ok(Some(match (call.function, argument) {
-        (Count, _) => Box::new(count::CountAggregate { is_row_count: argument.is_none() && call.filter.is_none() }),
-        (Sum | Avg, Some(of)) if of.is_integer() => Box::new(exact_sum::ExactSum { decimal_scale: None, counts_nan, is_average, output }),
-        (Sum | Avg, Some(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale))) => {
-            Box::new(exact_sum::ExactSum { decimal_scale: Some(*scale), counts_nan, is_average, output })
+        (Count, _) => Box::new(count::CountAggregate {
+            is_row_count: argument.is_none() && call.filter.is_none(),
+        }),
+        (Sum | Avg, Some(of)) if of.is_integer() => {
+            Box::new(exact_sum::ExactSum { decimal_scale: None, counts_nan, is_average, output })
         }
-        (Sum, Some(&eddyline_types::sql_types::NUMERIC)) => Box::new(numeric_sum::NumericSumAggregate::default()),
-        (Sum | Avg, Some(DataType::Float32 | DataType::Float64)) => Box::new(float_sum::FloatSum { is_average, output }),
-        (Sum | Avg, Some(DataType::LargeList(_))) => Box::new(vector_sum::VectorSum::new(is_average)),
-        (BoolAnd | BoolOr, Some(DataType::Boolean)) => Box::new(boolean::BooleanAggregate { is_or: call.function == BoolOr }),
+        (Sum | Avg, Some(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale))) => {
+            Box::new(exact_sum::ExactSum {
+                decimal_scale: Some(*scale),
+                counts_nan,
+                is_average,
+                output,
+            })
+        }
+        (Sum, Some(&eddyline_types::sql_types::NUMERIC)) => {
+            Box::new(numeric_sum::NumericSumAggregate::default())
+        }
+        (Sum | Avg, Some(DataType::Float32 | DataType::Float64)) => {
+            Box::new(float_sum::FloatSum { is_average, output })
+        }
+        (Sum | Avg, Some(DataType::LargeList(_))) => {
+            Box::new(vector_sum::VectorSum::new(is_average))
+        }
+        (BoolAnd | BoolOr, Some(DataType::Boolean)) => {
+            Box::new(boolean::BooleanAggregate { is_or: call.function == BoolOr })
+        }
         (Min | Max, Some(of)) => Box::new(min_max::MinMaxAggregate::new(of, call.function == Max)?),
         (OrderedSet(set), Some(of)) => Box::new(ordered_set::IncrementalOrderedSet::new(of, set)?),
         (CoMoment(_), Some(DataType::Float64)) => Box::new(moments::CoMoment::default()),

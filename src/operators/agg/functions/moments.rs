@@ -32,7 +32,10 @@ impl CoMomentSums {
 
     /// Adds stored sums; no bytes stand for zeros.
     fn add_stored(&mut self, mut bytes: &[u8]) -> Result<()> {
-        self.0.iter_mut().take(if bytes.is_empty() { 0 } else { 3 }).try_for_each(|sum| sum.add_written(&mut bytes))
+        self.0
+            .iter_mut()
+            .take(if bytes.is_empty() { 0 } else { 3 })
+            .try_for_each(|sum| sum.add_written(&mut bytes))
     }
 
     /// `None` if all are zero.
@@ -63,7 +66,12 @@ impl IncrementalAggregate for CoMoment {
         3
     }
 
-    fn update(&mut self, mut records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()> {
+    fn update(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        input: &AggRows<'_>,
+        arguments: &[ArrayRef],
+    ) -> Result<()> {
         let [xs, ys] = [0, 1].map(|at| arguments[at].as_primitive::<Float64Type>().values());
         let mut deltas: HashMap<usize, CoMomentSums> = HashMap::new();
         input.each(|row, slot, weight| {
@@ -74,15 +82,24 @@ impl IncrementalAggregate for CoMoment {
                 false => add(&mut words[2], weight),
             }
         });
-        deltas.into_iter().try_for_each(|(slot, sums)| self.add_sums(&mut records.of::<1>(slot)[0], sums))
+        deltas
+            .into_iter()
+            .try_for_each(|(slot, sums)| self.add_sums(&mut records.of::<1>(slot)[0], sums))
     }
 
     fn state(&self, records: GroupRecords<'_>) -> Result<Vec<ArrayRef>> {
-        let sums = BinaryArray::from_iter_values(records.iter().map(|words| self.sums.get(words[0]).unwrap_or_default()));
+        let sums = BinaryArray::from_iter_values(
+            records.iter().map(|words| self.sums.get(words[0]).unwrap_or_default()),
+        );
         Ok(vec![Arc::new(sums), records.counts(1), records.counts(2)])
     }
 
-    fn merge(&mut self, mut records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        slots: &[u32],
+        columns: &[ArrayRef],
+    ) -> Result<usize> {
         for (slot, stored) in slots.iter().zip(columns[0].as_binary::<i32>()) {
             let mut sums = CoMomentSums::default();
             sums.add_stored(stored.unwrap_or_default())?;
@@ -134,8 +151,21 @@ mod tests {
 
     #[test]
     fn neither_an_offset_nor_a_retracted_outlier_costs_digits() {
-        assert_eq!(spread(&[(1e15 + 4.0, 1), (1e15 + 7.0, 1), (1e15 + 13.0, 1), (1e15 + 16.0, 1)]), 90.0);
-        assert_eq!(spread(&[(f64::MAX, 1), (0.5, 1), (5e-324, 2), (-1.5, 1), (f64::MAX, -1), (5e-324, -2)]), 2.0);
+        assert_eq!(
+            spread(&[(1e15 + 4.0, 1), (1e15 + 7.0, 1), (1e15 + 13.0, 1), (1e15 + 16.0, 1)]),
+            90.0
+        );
+        assert_eq!(
+            spread(&[
+                (f64::MAX, 1),
+                (0.5, 1),
+                (5e-324, 2),
+                (-1.5, 1),
+                (f64::MAX, -1),
+                (5e-324, -2)
+            ]),
+            2.0
+        );
         assert_eq!(spread(&[(0.1, 3), (0.0, 1), (0.0, -1)]), 0.0);
         assert_eq!(spread(&[(1e-150, 1), (-1e-150, 1)]), 2.0 * (1e-150 * 1e-150));
         assert_eq!(spread(&[(1e200, 1), (-1e200, 1)]), f64::INFINITY);

@@ -32,22 +32,37 @@ impl IncrementalAggregate for NumericSumAggregate {
         1
     }
 
-    fn update(&mut self, mut records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()> {
-        let (numbers, mut rows) = (NumericReader::new(&arguments[0])?, Vec::with_capacity(arguments[0].len()));
+    fn update(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        input: &AggRows<'_>,
+        arguments: &[ArrayRef],
+    ) -> Result<()> {
+        let (numbers, mut rows) =
+            (NumericReader::new(&arguments[0])?, Vec::with_capacity(arguments[0].len()));
         input.each(|row, slot, weight| rows.push((slot as u32, row as u32, weight)));
         rows.sort_unstable_by_key(|(slot, ..)| *slot);
         for group in rows.chunk_by(|a, b| a.0 == b.0) {
-            group.iter().for_each(|(_, row, weight)| self.change.add_row(&numbers, *row as usize, *weight));
+            group
+                .iter()
+                .for_each(|(_, row, weight)| self.change.add_row(&numbers, *row as usize, *weight));
             self.apply_change(&mut records.of::<1>(group[0].0 as usize)[0])?;
         }
         Ok(())
     }
 
     fn state(&self, records: GroupRecords<'_>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![Arc::new(BinaryArray::from_iter_values(records.iter().map(|words| self.sums.get(words[0]).unwrap_or_default())))])
+        Ok(vec![Arc::new(BinaryArray::from_iter_values(
+            records.iter().map(|words| self.sums.get(words[0]).unwrap_or_default()),
+        ))])
     }
 
-    fn merge(&mut self, mut records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        slots: &[u32],
+        columns: &[ArrayRef],
+    ) -> Result<usize> {
         for (slot, stored) in slots.iter().zip(columns[0].as_binary::<i32>()) {
             self.change.add_stored(stored.unwrap_or_default())?;
             self.apply_change(&mut records.of::<1>(*slot as usize)[0])?;

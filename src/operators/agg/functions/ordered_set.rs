@@ -23,16 +23,23 @@ impl IncrementalOrderedSet {
 
     fn pick(&self, values: &OrderedCounts) -> Option<OrderedValue> {
         let count = Some(values.total()).filter(|count| *count > 0)?;
-        let nth = |rank: i64| values.nth(if self.call.descending { count - 1 - rank } else { rank });
+        let nth =
+            |rank: i64| values.nth(if self.call.descending { count - 1 - rank } else { rank });
         match self.call.kind {
             OrderedSetKind::Mode => values.mode(self.call.descending).cloned(),
             OrderedSetKind::Discrete(fraction) => {
-                nth(((f64::from_bits(fraction) * count as f64).ceil() as i64).clamp(1, count) - 1).cloned()
+                nth(((f64::from_bits(fraction) * count as f64).ceil() as i64).clamp(1, count) - 1)
+                    .cloned()
             }
             OrderedSetKind::Continuous(fraction) => {
                 let rank = f64::from_bits(fraction) * (count - 1) as f64;
-                let (low, high) = (nth(rank.floor() as i64)?.as_double()?, nth(rank.ceil() as i64)?.as_double()?);
-                Some(OrderedValue::of_double(if rank.fract() == 0.0 { low } else { low + rank.fract() * (high - low) }))
+                let (low, high) =
+                    (nth(rank.floor() as i64)?.as_double()?, nth(rank.ceil() as i64)?.as_double()?);
+                Some(OrderedValue::of_double(if rank.fract() == 0.0 {
+                    low
+                } else {
+                    low + rank.fract() * (high - low)
+                }))
             }
         }
     }
@@ -47,7 +54,12 @@ impl IncrementalAggregate for IncrementalOrderedSet {
         self.result.words()
     }
 
-    fn update(&mut self, _records: GroupRecordsMut<'_>, _input: &AggRows<'_>, _arguments: &[ArrayRef]) -> Result<()> {
+    fn update(
+        &mut self,
+        _records: GroupRecordsMut<'_>,
+        _input: &AggRows<'_>,
+        _arguments: &[ArrayRef],
+    ) -> Result<()> {
         Err(without_values())
     }
 
@@ -55,7 +67,12 @@ impl IncrementalAggregate for IncrementalOrderedSet {
         Err(without_values())
     }
 
-    fn merge(&mut self, _records: GroupRecordsMut<'_>, _slots: &[u32], _columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(
+        &mut self,
+        _records: GroupRecordsMut<'_>,
+        _slots: &[u32],
+        _columns: &[ArrayRef],
+    ) -> Result<usize> {
         Err(without_values())
     }
 

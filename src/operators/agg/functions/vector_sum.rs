@@ -24,7 +24,8 @@ struct VectorTotals(BTreeMap<usize, (i64, Vec<DyadicRational>)>);
 impl VectorTotals {
     /// Adds to the count of a length, and gives its sums.
     fn counted(&mut self, length: usize, count: i64) -> &mut [DyadicRational] {
-        let total = self.0.entry(length).or_insert_with(|| (0, vec![DyadicRational::default(); length]));
+        let total =
+            self.0.entry(length).or_insert_with(|| (0, vec![DyadicRational::default(); length]));
         total.0 += count;
         &mut total.1
     }
@@ -38,15 +39,22 @@ impl VectorTotals {
 
     fn with_stored(mut self, mut bytes: &[u8]) -> Result<Self> {
         while !bytes.is_empty() {
-            let (length, count) = (u32::from_le_bytes(take(&mut bytes)?), i64::from_le_bytes(take(&mut bytes)?));
-            self.counted(length as usize, count).iter_mut().try_for_each(|sum| sum.add_written(&mut bytes))?;
+            let (length, count) =
+                (u32::from_le_bytes(take(&mut bytes)?), i64::from_le_bytes(take(&mut bytes)?));
+            self.counted(length as usize, count)
+                .iter_mut()
+                .try_for_each(|sum| sum.add_written(&mut bytes))?;
         }
         Ok(self)
     }
 
     fn stored(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for (count, sums) in self.0.values().filter(|(count, sums)| *count != 0 || !sums.iter().all(DyadicRational::is_zero)) {
+        for (count, sums) in self
+            .0
+            .values()
+            .filter(|(count, sums)| *count != 0 || !sums.iter().all(DyadicRational::is_zero))
+        {
             bytes.extend((sums.len() as u32).to_le_bytes());
             bytes.extend(count.to_le_bytes());
             sums.iter().for_each(|sum| sum.write(&mut bytes));
@@ -72,7 +80,12 @@ impl IncrementalAggregate for VectorSum {
         1
     }
 
-    fn update(&mut self, mut records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()> {
+    fn update(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        input: &AggRows<'_>,
+        arguments: &[ArrayRef],
+    ) -> Result<()> {
         let (vectors, mut rows) = (VectorColumn::new(&arguments[0]), Vec::new());
         input.each(|row, slot, weight| rows.push((slot, row, weight)));
         rows.sort_unstable();
@@ -85,21 +98,37 @@ impl IncrementalAggregate for VectorSum {
     }
 
     fn state(&self, records: GroupRecords<'_>) -> Result<Vec<ArrayRef>> {
-        Ok(vec![Arc::new(BinaryArray::from_iter_values(records.iter().map(|words| self.sums.get(words[0]).unwrap_or_default())))])
+        Ok(vec![Arc::new(BinaryArray::from_iter_values(
+            records.iter().map(|words| self.sums.get(words[0]).unwrap_or_default()),
+        ))])
     }
 
-    fn merge(&mut self, mut records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(
+        &mut self,
+        mut records: GroupRecordsMut<'_>,
+        slots: &[u32],
+        columns: &[ArrayRef],
+    ) -> Result<usize> {
         for (slot, stored) in slots.iter().zip(columns[0].as_binary::<i32>()) {
-            self.add_totals(&mut records.of::<1>(*slot as usize)[0], VectorTotals::default().with_stored(stored.unwrap_or_default())?)?;
+            self.add_totals(
+                &mut records.of::<1>(*slot as usize)[0],
+                VectorTotals::default().with_stored(stored.unwrap_or_default())?,
+            )?;
         }
         Ok(1)
     }
 
     fn results(&self, records: GroupRecords<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef> {
         let result = |(position, words): (usize, &[u64])| {
-            let VectorTotals(totals) = VectorTotals::default().with_stored(self.sums.get(words[0]).unwrap_or_default())?;
-            let Some((count, sums)) = totals.values().find(|(count, _)| *count > 0) else { return Ok(None) };
-            let values: Vec<f32> = sums.iter().map(|sum| sum.quotient(if self.is_average { *count } else { 1 }) as f32).collect();
+            let VectorTotals(totals) =
+                VectorTotals::default().with_stored(self.sums.get(words[0]).unwrap_or_default())?;
+            let Some((count, sums)) = totals.values().find(|(count, _)| *count > 0) else {
+                return Ok(None);
+            };
+            let values: Vec<f32> = sums
+                .iter()
+                .map(|sum| sum.quotient(if self.is_average { *count } else { 1 }) as f32)
+                .collect();
             let is_valid = totals.len() == 1 && vector::check(&values).is_ok();
             overflows.extend((!is_valid).then_some(position));
             Ok(is_valid.then_some(values))

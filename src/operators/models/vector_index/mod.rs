@@ -84,8 +84,18 @@ impl VectorIndexWriter {
             shape: node.shape,
             heads: heads.id,
             entries: StateTable::new(tables(node.entries)?)?,
-            segments: WriterSegments::new(node.shape, StateTable::new(tables(node.pages)?)?, segment_bytes, shared),
-            key: KeyCodec::new(input.fields()[1..].iter().map(|field| KeyField::ascending(field.data_type().clone())).collect())?,
+            segments: WriterSegments::new(
+                node.shape,
+                StateTable::new(tables(node.pages)?)?,
+                segment_bytes,
+                shared,
+            ),
+            key: KeyCodec::new(
+                input.fields()[1..]
+                    .iter()
+                    .map(|field| KeyField::ascending(field.data_type().clone()))
+                    .collect(),
+            )?,
             schema: heads.schema,
             phase: IndexWriterPhase::LoadHeads,
             changes: BTreeMap::new(),
@@ -95,7 +105,9 @@ impl VectorIndexWriter {
     }
 
     fn insert(&mut self, segment: i64, rows: Vec<(VectorRowKey, Vec<f32>)>) -> Result<()> {
-        let entries = Vec::from_iter(rows.iter().map(|((key, _), vector)| (key.as_slice(), vector.as_slice())));
+        let entries = Vec::from_iter(
+            rows.iter().map(|((key, _), vector)| (key.as_slice(), vector.as_slice())),
+        );
         let places = self.segments.insert(segment, &entries)?;
         for ((identity, _), place) in rows.into_iter().zip(places) {
             self.changes.entry(identity).or_default().place = Some(place);
@@ -117,16 +129,33 @@ impl VectorIndexWriter {
 
     /// Drops insertions cancelled within the epoch, and requests the locations of removed rows.
     fn find_removed(&mut self) -> Result<OperatorStep> {
-        for place in self.changes.values_mut().filter(|change| change.weight <= 0).filter_map(|change| change.place.take()) {
+        for place in self
+            .changes
+            .values_mut()
+            .filter(|change| change.weight <= 0)
+            .filter_map(|change| change.place.take())
+        {
             self.segments.remove(place)?;
         }
         self.changes.retain(|_, change| change.weight != 0);
-        let removed: Vec<&VectorRowKey> =
-            self.changes.iter().filter(|(_, change)| change.weight < 0).map(|(identity, _)| identity).collect();
-        self.phase = IndexWriterPhase::Rebuild { moves: MOVES + self.changes.len() - removed.len() };
-        let keys = Arc::new(BinaryArray::from_iter_values(removed.iter().map(|identity| &identity.0)));
-        let keys = self.entries.codec.encode(&[keys, numbers(removed.iter().map(|identity| identity.1))], removed.len())?;
-        Ok(OperatorStep::Need(vec![StateRequest::Get { table: self.entries.desc.id, keys: sorted(&keys)?.0 }]))
+        let removed: Vec<&VectorRowKey> = self
+            .changes
+            .iter()
+            .filter(|(_, change)| change.weight < 0)
+            .map(|(identity, _)| identity)
+            .collect();
+        self.phase =
+            IndexWriterPhase::Rebuild { moves: MOVES + self.changes.len() - removed.len() };
+        let keys =
+            Arc::new(BinaryArray::from_iter_values(removed.iter().map(|identity| &identity.0)));
+        let keys = self
+            .entries
+            .codec
+            .encode(&[keys, numbers(removed.iter().map(|identity| identity.1))], removed.len())?;
+        Ok(OperatorStep::Need(vec![StateRequest::Get {
+            table: self.entries.desc.id,
+            keys: sorted(&keys)?.0,
+        }]))
     }
 
     fn move_some(&mut self, stale: i64, moves: usize, cx: &mut OpContext) -> Result<OperatorStep> {
@@ -141,21 +170,26 @@ impl VectorIndexWriter {
             let (key, vector) = self.segments.take_next(stale)?;
             rows.push(((key, vector_hash(&vector) as i64), vector));
         }
-        (self.phase, cx.is_changed) = (IndexWriterPhase::Rebuild { moves: moves - rows.len() }, true);
+        (self.phase, cx.is_changed) =
+            (IndexWriterPhase::Rebuild { moves: moves - rows.len() }, true);
         self.insert(open, rows)?;
         Ok(OperatorStep::Again)
     }
 
     fn write(&mut self, cx: &mut OpContext) -> Result<()> {
-        let (identities, places): (Vec<VectorRowKey>, Vec<_>) =
-            std::mem::take(&mut self.changes).into_iter().map(|(of, change)| (of, change.place)).unzip();
+        let (identities, places): (Vec<VectorRowKey>, Vec<_>) = std::mem::take(&mut self.changes)
+            .into_iter()
+            .map(|(of, change)| (of, change.place))
+            .unzip();
         let columns = vec![
             Arc::new(BinaryArray::from_iter_values(identities.iter().map(|identity| &identity.0))),
             numbers(identities.iter().map(|identity| identity.1)),
             numbers(places.iter().map(|place| place.unwrap_or_default().0)),
             numbers(places.iter().map(|place| place.unwrap_or_default().1.into())),
         ];
-        cx.writes.extend(self.entries.write(columns, &places.iter().map(Option::is_none).collect::<Vec<_>>())?);
+        cx.writes.extend(
+            self.entries.write(columns, &places.iter().map(Option::is_none).collect::<Vec<_>>())?,
+        );
         let (heads, weights): (Vec<_>, _) = self.segments.write(cx)?.into_iter().unzip();
         emit(&mut self.output, &self.schema, SegmentHead::columns(&heads), weights)
     }
@@ -163,11 +197,20 @@ impl VectorIndexWriter {
 
 impl Operator for VectorIndexWriter {
     fn push(&mut self, _port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
-        let (keys, vectors) = (self.key.encode(&chunk.batch().columns()[1..], chunk.num_rows())?, VectorColumn::new(chunk.column(0)));
+        let (keys, vectors) = (
+            self.key.encode(&chunk.batch().columns()[1..], chunk.num_rows())?,
+            VectorColumn::new(chunk.column(0)),
+        );
         let (mut added, mut errors) = (Vec::new(), Vec::new());
-        for (row, vector) in vectors.iter().enumerate().filter_map(|(row, vector)| Some((row, vector?))) {
+        for (row, vector) in
+            vectors.iter().enumerate().filter_map(|(row, vector)| Some((row, vector?)))
+        {
             if let Err(error) = check_length(vector, self.shape.dimensions) {
-                errors.push(RowError { row, sqlstate: error.sqlstate().0.into(), message: error.message().into() });
+                errors.push(RowError {
+                    row,
+                    sqlstate: error.sqlstate().0.into(),
+                    message: error.message().into(),
+                });
             } else if let Some(vector) = self.shape.distance.prepared(vector) {
                 let identity = (keys.value(row).to_vec(), vector_hash(&vector) as i64);
                 self.changes.entry(identity.clone()).or_default().weight += chunk.weight(row);
@@ -176,7 +219,8 @@ impl Operator for VectorIndexWriter {
         }
         let mut seen = std::collections::HashSet::new();
         added.retain(|(of, _)| {
-            self.changes.get(of).is_some_and(|change| change.weight > 0 && change.place.is_none()) && seen.insert(of.clone())
+            self.changes.get(of).is_some_and(|change| change.weight > 0 && change.place.is_none())
+                && seen.insert(of.clone())
         });
         self.new = added.into();
         row_errors::record(cx, "the vector index", &chunk, &errors);
@@ -194,17 +238,23 @@ impl Operator for VectorIndexWriter {
             }
             IndexWriterPhase::Insert => self.insert_some(),
             IndexWriterPhase::FindRemoved => self.find_removed(),
-            IndexWriterPhase::Rebuild { moves } => match self.segments.stale().filter(|_| moves > 0) {
-                Some(stale) => self.move_some(stale, moves, cx),
-                None => {
-                    self.phase = IndexWriterPhase::Insert;
-                    self.write(cx).map(|()| OperatorStep::Again)
+            IndexWriterPhase::Rebuild { moves } => {
+                match self.segments.stale().filter(|_| moves > 0) {
+                    Some(stale) => self.move_some(stale, moves, cx),
+                    None => {
+                        self.phase = IndexWriterPhase::Insert;
+                        self.write(cx).map(|()| OperatorStep::Again)
+                    }
                 }
-            },
+            }
         }
     }
 
-    fn supply(&mut self, StateRows { table, rows, .. }: StateRows, _cx: &mut OpContext) -> Result<()> {
+    fn supply(
+        &mut self,
+        StateRows { table, rows, .. }: StateRows,
+        _cx: &mut OpContext,
+    ) -> Result<()> {
         if table == self.heads {
             SegmentHead::of_rows(&rows).for_each(|head| self.segments.restore(head));
             return Ok(());
@@ -212,12 +262,18 @@ impl Operator for VectorIndexWriter {
         if table == self.segments.pages.desc.id {
             return self.segments.supply(&rows);
         }
-        let [segments, entries] = [2, 3].map(|at| rows.column(at).as_primitive::<Int64Type>().values());
-        segments.iter().zip(entries).try_for_each(|(segment, entry)| self.segments.remove((*segment, *entry as u32)))
+        let [segments, entries] =
+            [2, 3].map(|at| rows.column(at).as_primitive::<Int64Type>().values());
+        segments
+            .iter()
+            .zip(entries)
+            .try_for_each(|(segment, entry)| self.segments.remove((*segment, *entry as u32)))
     }
 
     fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
-        if barrier.kind != BarrierKind::Initial && (!self.changes.is_empty() || self.segments.stale().is_some()) {
+        if barrier.kind != BarrierKind::Initial
+            && (!self.changes.is_empty() || self.segments.stale().is_some())
+        {
             self.phase = IndexWriterPhase::FindRemoved;
         }
         Ok(())

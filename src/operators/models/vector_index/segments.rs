@@ -58,12 +58,21 @@ pub(super) struct WriterSegments {
 }
 
 fn missing() -> Error {
-    Error::corruption("a part of a vector index is missing").with_hint("Drop the index and create it again.")
+    Error::corruption("a part of a vector index is missing")
+        .with_hint("Drop the index and create it again.")
 }
 
 impl WriterSegments {
     pub fn new(shape: HnswParams, pages: StateTable, limit: u64, shared: SharedSegments) -> Self {
-        WriterSegments { shape, pages, limit: limit.min(i64::MAX as u64) as i64, parts: BTreeMap::new(), next: 0, loading: None, shared }
+        WriterSegments {
+            shape,
+            pages,
+            limit: limit.min(i64::MAX as u64) as i64,
+            parts: BTreeMap::new(),
+            next: 0,
+            loading: None,
+            shared,
+        }
     }
 
     fn published(&self, segment: i64, graph: HnswSegment) -> SegmentWriter {
@@ -74,7 +83,10 @@ impl WriterSegments {
 
     pub fn restore(&mut self, head: SegmentHead) {
         self.next = self.next.max(head.segment + 1);
-        self.parts.insert(head.segment, SegmentState { stored: Some(head), head, ..SegmentState::default() });
+        self.parts.insert(
+            head.segment,
+            SegmentState { stored: Some(head), head, ..SegmentState::default() },
+        );
     }
 
     fn part(&mut self, segment: i64) -> Result<&mut SegmentState> {
@@ -82,15 +94,23 @@ impl WriterSegments {
     }
 
     fn newest_open(&self) -> Option<i64> {
-        self.parts.last_key_value().filter(|(_, part)| !part.is_stale() && part.head.bytes < self.limit).map(|(segment, _)| *segment)
+        self.parts
+            .last_key_value()
+            .filter(|(_, part)| !part.is_stale() && part.head.bytes < self.limit)
+            .map(|(segment, _)| *segment)
     }
 
     /// The segment that takes new entries.
     pub fn open(&mut self) -> i64 {
         self.newest_open().unwrap_or_else(|| {
-            let (head, graph) =
-                (SegmentHead { segment: self.next, ..SegmentHead::default() }, self.published(self.next, HnswSegment::new(self.shape)));
-            self.parts.insert(head.segment, SegmentState { head, graph: Some(graph), ..SegmentState::default() });
+            let (head, graph) = (
+                SegmentHead { segment: self.next, ..SegmentHead::default() },
+                self.published(self.next, HnswSegment::new(self.shape)),
+            );
+            self.parts.insert(
+                head.segment,
+                SegmentState { head, graph: Some(graph), ..SegmentState::default() },
+            );
             self.next += 1;
             self.release_graphs();
             head.segment
@@ -106,7 +126,10 @@ impl WriterSegments {
     /// Keeps the graphs of the open segment and of the one that is being rebuilt.
     fn release_graphs(&mut self) {
         let kept = [self.newest_open(), self.stale()];
-        self.parts.values_mut().filter(|part| !kept.contains(&Some(part.head.segment))).for_each(|part| part.graph = None);
+        self.parts
+            .values_mut()
+            .filter(|part| !kept.contains(&Some(part.head.segment)))
+            .for_each(|part| part.graph = None);
     }
 
     /// What to read next of a segment; `None` once its graph is in memory.
@@ -114,8 +137,11 @@ impl WriterSegments {
         if self.part(segment)?.graph.is_some() {
             return Ok(None);
         }
-        let (_, mut graph, read) =
-            self.loading.take().filter(|own| own.0 == segment).unwrap_or_else(|| (segment, HnswSegment::new(self.shape), 0));
+        let (_, mut graph, read) = self
+            .loading
+            .take()
+            .filter(|own| own.0 == segment)
+            .unwrap_or_else(|| (segment, HnswSegment::new(self.shape), 0));
         let part = self.part(segment)?;
         let total = part.head.pages;
         if read == total {
@@ -125,14 +151,27 @@ impl WriterSegments {
         }
         self.loading = Some((segment, graph, read));
         let keys = self.pages.codec.encode(&[numbers([segment; 2]), numbers([read, total])], 2)?;
-        let range = (Bound::Included(keys.value(0).to_vec()), Bound::Excluded(keys.value(1).to_vec()));
-        Ok(Some(StateRequest::Range { table: self.pages.desc.id, range, limit: READ_PAGES, reverse: false }))
+        let range =
+            (Bound::Included(keys.value(0).to_vec()), Bound::Excluded(keys.value(1).to_vec()));
+        Ok(Some(StateRequest::Range {
+            table: self.pages.desc.id,
+            range,
+            limit: READ_PAGES,
+            reverse: false,
+        }))
     }
 
     /// Takes the pages that [`WriterSegments::load`] has asked for.
     pub fn supply(&mut self, pages: &RecordBatch) -> Result<()> {
-        let (_, graph, read) = self.loading.as_mut().filter(|_| pages.num_rows() > 0).ok_or_else(missing)?;
-        for (number, page) in pages.column(1).as_primitive::<Int64Type>().values().iter().zip(pages.column(3).as_binary::<i32>()) {
+        let (_, graph, read) =
+            self.loading.as_mut().filter(|_| pages.num_rows() > 0).ok_or_else(missing)?;
+        for (number, page) in pages
+            .column(1)
+            .as_primitive::<Int64Type>()
+            .values()
+            .iter()
+            .zip(pages.column(3).as_binary::<i32>())
+        {
             graph.replay(page.filter(|_| number == read).ok_or_else(missing)?)?;
             *read += 1;
         }
@@ -144,7 +183,8 @@ impl WriterSegments {
         let SegmentState { head, log, graph, .. } = self.part(segment)?;
         let graph = graph.as_mut().ok_or_else(missing)?;
         let entries = graph.insert(rows, log);
-        (head.entries, head.bytes) = (head.entries + rows.len() as i64, graph.segment().read().memory_bytes() as i64);
+        (head.entries, head.bytes) =
+            (head.entries + rows.len() as i64, graph.segment().read().memory_bytes() as i64);
         Ok(entries.map(|entry| (segment, entry)).collect())
     }
 
@@ -162,7 +202,9 @@ impl WriterSegments {
     pub fn take_next(&mut self, segment: i64) -> Result<(Vec<u8>, Vec<f32>)> {
         let SegmentState { graph, moved, .. } = self.part(segment)?;
         let graph = graph.as_ref().ok_or_else(missing)?.segment().read();
-        let (entry, (key, vector)) = (*moved..graph.entry_count()).find_map(|at| Some((at, graph.entry(at)?))).ok_or_else(missing)?;
+        let (entry, (key, vector)) = (*moved..graph.entry_count())
+            .find_map(|at| Some((at, graph.entry(at)?)))
+            .ok_or_else(missing)?;
         let taken = (key.to_vec(), vector.to_vec());
         drop(graph);
         *moved = entry + 1;
@@ -176,7 +218,9 @@ impl WriterSegments {
         for part in self.parts.values_mut().filter(|part| !part.log.pages.is_empty()) {
             heads.extend(part.stored.map(|head| (head, -1)));
             if part.is_empty() {
-                pages.extend((0..part.head.pages).map(|page| ([part.head.segment, page, 0], Vec::new())));
+                pages.extend(
+                    (0..part.head.pages).map(|page| ([part.head.segment, page, 0], Vec::new())),
+                );
                 continue;
             }
             let first = pages.len();
@@ -185,15 +229,23 @@ impl WriterSegments {
                 pages.push(([part.head.segment, part.head.pages, part.head.stamp], records));
                 part.head.pages += 1;
             }
-            part.graph.iter_mut().for_each(|graph| graph.seal(pages[first..].iter().map(|page| page.0[2] as u64)));
+            part.graph
+                .iter_mut()
+                .for_each(|graph| graph.seal(pages[first..].iter().map(|page| page.0[2] as u64)));
             heads.push((*part.stored.insert(part.head), 1));
         }
         self.parts.retain(|_, part| !part.is_empty());
         self.release_graphs();
         for pages in pages.chunks(READ_PAGES) {
-            let mut columns: Vec<_> = (0..3).map(|at| numbers(pages.iter().map(|page| page.0[at]))).collect();
+            let mut columns: Vec<_> =
+                (0..3).map(|at| numbers(pages.iter().map(|page| page.0[at]))).collect();
             columns.push(Arc::new(BinaryArray::from_iter_values(pages.iter().map(|page| &page.1))));
-            cx.writes.extend(self.pages.write(columns, &pages.iter().map(|page| page.1.is_empty()).collect::<Vec<_>>())?);
+            cx.writes.extend(
+                self.pages.write(
+                    columns,
+                    &pages.iter().map(|page| page.1.is_empty()).collect::<Vec<_>>(),
+                )?,
+            );
         }
         Ok(heads)
     }
@@ -203,6 +255,10 @@ impl WriterSegments {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.parts.values().filter_map(|part| part.graph.as_ref()).map(SegmentWriter::memory_bytes).sum()
+        self.parts
+            .values()
+            .filter_map(|part| part.graph.as_ref())
+            .map(SegmentWriter::memory_bytes)
+            .sum()
     }
 }

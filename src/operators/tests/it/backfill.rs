@@ -18,7 +18,13 @@ pub struct BackfillFixture {
 }
 
 fn progress() -> TableDesc {
-    table(2, "progress", &[("vnode", DataType::Int32), ("position", DataType::Binary), ("done", DataType::Boolean)], &[0], 1)
+    table(
+        2,
+        "progress",
+        &[("vnode", DataType::Int32), ("position", DataType::Binary), ("done", DataType::Boolean)],
+        &[0],
+        1,
+    )
 }
 
 pub fn upstream(weighted: bool) -> OperatorDriver {
@@ -28,10 +34,14 @@ pub fn upstream(weighted: bool) -> OperatorDriver {
         fields.push(Field::new("_weight", DataType::Int64, false).into());
         desc.schema = Schema::new(fields).into();
         let tables = MemoryTables::new([desc, progress()]);
-        return OperatorDriver::started(tables, |tables| Box::new(MultisetMaterializer::new(tables.desc(TableId(1))).unwrap()));
+        return OperatorDriver::started(tables, |tables| {
+            Box::new(MultisetMaterializer::new(tables.desc(TableId(1))).unwrap())
+        });
     }
     let tables = MemoryTables::new([table(1, "up", &COLUMNS, &[0], 1), progress()]);
-    OperatorDriver::started(tables, |tables| Box::new(OverwriteMaterializer::new(tables.desc(TableId(1))).unwrap()))
+    OperatorDriver::started(tables, |tables| {
+        Box::new(OverwriteMaterializer::new(tables.desc(TableId(1))).unwrap())
+    })
 }
 
 impl BackfillFixture {
@@ -92,12 +102,17 @@ impl BackfillFixture {
 fn a_column_added_after_planning_is_no_weight() {
     let columns = [COLUMNS[0].clone(), COLUMNS[1].clone(), ("added", DataType::Int64)];
     let tables = MemoryTables::new([table(1, "up", &columns, &[0], 1), progress()]);
-    let mut up = OperatorDriver::started(tables, |tables| Box::new(OverwriteMaterializer::new(tables.desc(TableId(1))).unwrap()));
+    let mut up = OperatorDriver::started(tables, |tables| {
+        Box::new(OverwriteMaterializer::new(tables.desc(TableId(1))).unwrap())
+    });
     up.push(0, chunk(&schema(&columns), &[(vec![Some(1), Some(2), Some(4)], 1)]));
     up.barrier(BarrierKind::Checkpoint);
     let (mut pair, mut output) = (BackfillFixture::attach(up), TextBag::new());
     for _ in 0..3 {
-        pair.barrier(BarrierKind::Checkpoint).iter().chain(&pair.backfill.background()).for_each(|c| accumulate(&mut output, c));
+        pair.barrier(BarrierKind::Checkpoint)
+            .iter()
+            .chain(&pair.backfill.background())
+            .for_each(|c| accumulate(&mut output, c));
     }
     assert_eq!(output.into_values().collect::<Vec<_>>(), [1]);
 }
@@ -140,10 +155,17 @@ fn the_output_is_a_growing_part_of_a_changing_table() {
                 pair.backfill.background().iter().for_each(|c| accumulate(&mut output, c));
             }
             let done = pair.backfill.is_backfilled();
-            let kind = if random.random_range(0..3) == 0 { BarrierKind::Checkpoint } else { BarrierKind::Plain };
+            let kind = if random.random_range(0..3) == 0 {
+                BarrierKind::Checkpoint
+            } else {
+                BarrierKind::Plain
+            };
             pair.barrier(kind).iter().for_each(|c| accumulate(&mut output, c));
             let whole = pair.table(weighted);
-            assert!(output.iter().all(|(row, count)| whole.get(row) == Some(count)), "seed {seed}, epoch {epoch}: {output:?} of {whole:?}");
+            assert!(
+                output.iter().all(|(row, count)| whole.get(row) == Some(count)),
+                "seed {seed}, epoch {epoch}: {output:?} of {whole:?}"
+            );
             if done {
                 finished += 1;
                 assert_eq!(output, whole, "seed {seed}, epoch {epoch}");
@@ -167,7 +189,8 @@ fn the_output_is_a_growing_part_of_a_changing_table() {
 fn a_small_table_is_complete_at_the_first_barrier() {
     for rows in [0, 2] {
         let mut up = upstream(false);
-        let changes: Vec<(ModelRow, i64)> = (0..rows).map(|i| (vec![Some(i), Some(i)], 1)).collect();
+        let changes: Vec<(ModelRow, i64)> =
+            (0..rows).map(|i| (vec![Some(i), Some(i)], 1)).collect();
         up.push(0, chunk(&schema(&COLUMNS), &changes));
         up.barrier(BarrierKind::Plain);
         let mut pair = BackfillFixture::attach(up);

@@ -20,7 +20,10 @@ pub struct MemoryTables {
 
 impl MemoryTables {
     pub fn new(descs: impl IntoIterator<Item = TableDesc>) -> Self {
-        MemoryTables { descs: descs.into_iter().map(|d| (d.id, d)).collect(), rows: BTreeMap::new() }
+        MemoryTables {
+            descs: descs.into_iter().map(|d| (d.id, d)).collect(),
+            rows: BTreeMap::new(),
+        }
     }
 
     pub fn desc(&self, id: TableId) -> TableDesc {
@@ -33,7 +36,11 @@ impl MemoryTables {
         assert_eq!(write.keys.len(), write.rows.num_rows());
         let rows = self.rows.entry(write.table).or_default();
         for i in 0..write.keys.len() {
-            assert!(i == 0 || write.keys.value(i - 1) < write.keys.value(i), "keys written to {} ascend", desc.name);
+            assert!(
+                i == 0 || write.keys.value(i - 1) < write.keys.value(i),
+                "keys written to {} ascend",
+                desc.name
+            );
             if write.tombstones.as_ref().is_some_and(|t| t.value(i)) {
                 rows.remove(write.keys.value(i));
             } else {
@@ -47,27 +54,42 @@ impl MemoryTables {
     }
 
     pub fn get(&self, id: TableId, keys: &BinaryArray) -> StateRows {
-        assert!(!keys.is_empty() && (1..keys.len()).all(|i| keys.value(i - 1) < keys.value(i)), "keys that are asked for ascend");
-        let found: Vec<_> = keys.iter().flatten().filter_map(|k| Some((k, self.rows.get(&id)?.get(k)?))).collect();
-        let rows = compute::concat_batches(&self.descs[&id].schema, found.iter().map(|(_, r)| *r)).unwrap();
-        StateRows { table: id, rows, keys: Some(BinaryArray::from_iter_values(found.iter().map(|(k, _)| *k))), last: true }
+        assert!(
+            !keys.is_empty() && (1..keys.len()).all(|i| keys.value(i - 1) < keys.value(i)),
+            "keys that are asked for ascend"
+        );
+        let found: Vec<_> =
+            keys.iter().flatten().filter_map(|k| Some((k, self.rows.get(&id)?.get(k)?))).collect();
+        let rows = compute::concat_batches(&self.descs[&id].schema, found.iter().map(|(_, r)| *r))
+            .unwrap();
+        StateRows {
+            table: id,
+            rows,
+            keys: Some(BinaryArray::from_iter_values(found.iter().map(|(k, _)| *k))),
+            last: true,
+        }
     }
 
     pub fn with_prefixes(&self, id: TableId, prefixes: &BinaryArray) -> RecordBatch {
         let ascend = (1..prefixes.len()).all(|i| prefixes.value(i - 1) < prefixes.value(i));
         assert!(!prefixes.is_empty() && ascend, "prefixes that are asked for ascend");
         let rows = self.rows.get(&id).into_iter().flatten();
-        let found: Vec<_> = rows.filter(|(key, _)| prefixes.iter().flatten().any(|p| key.starts_with(p))).map(|(_, row)| row).collect();
+        let found: Vec<_> = rows
+            .filter(|(key, _)| prefixes.iter().flatten().any(|p| key.starts_with(p)))
+            .map(|(_, row)| row)
+            .collect();
         compute::concat_batches(&self.descs[&id].schema, found).unwrap()
     }
 
     pub fn page(&self, id: TableId, position: Option<&[u8]>, limit: usize) -> StateRows {
         let empty = RowsByKey::new();
         let rows = self.rows.get(&id).unwrap_or(&empty);
-        let after: Vec<_> = rows.iter().filter(|(k, _)| position.is_none_or(|p| k.as_slice() > p)).collect();
+        let after: Vec<_> =
+            rows.iter().filter(|(k, _)| position.is_none_or(|p| k.as_slice() > p)).collect();
         let last = after.len() <= limit;
         let taken: Vec<_> = after.into_iter().take(limit).collect();
-        let batch = compute::concat_batches(&self.descs[&id].schema, taken.iter().map(|(_, r)| *r)).unwrap();
+        let batch = compute::concat_batches(&self.descs[&id].schema, taken.iter().map(|(_, r)| *r))
+            .unwrap();
         let keys = BinaryArray::from_iter_values(taken.iter().map(|(k, _)| k.as_slice()));
         StateRows { table: id, rows: batch, keys: Some(keys), last }
     }
@@ -88,7 +110,10 @@ pub struct OperatorDriver {
 
 impl OperatorDriver {
     /// Builds the operator and lets it load; the first barrier is still to come.
-    pub fn new(tables: MemoryTables, make: impl Fn(&MemoryTables) -> Box<dyn Operator> + 'static) -> Self {
+    pub fn new(
+        tables: MemoryTables,
+        make: impl Fn(&MemoryTables) -> Box<dyn Operator> + 'static,
+    ) -> Self {
         let operator = make(&tables);
         let durable = tables.clone();
         let make = Box::new(make);
@@ -108,7 +133,10 @@ impl OperatorDriver {
     }
 
     /// The same, after an initial barrier.
-    pub fn started(tables: MemoryTables, make: impl Fn(&MemoryTables) -> Box<dyn Operator> + 'static) -> Self {
+    pub fn started(
+        tables: MemoryTables,
+        make: impl Fn(&MemoryTables) -> Box<dyn Operator> + 'static,
+    ) -> Self {
         let mut driver = Self::new(tables, make);
         driver.initial();
         driver
@@ -116,7 +144,10 @@ impl OperatorDriver {
 
     pub fn initial(&mut self) {
         let out = self.barrier(BarrierKind::Initial);
-        assert!(out.is_empty() && self.writes.is_empty(), "an initial barrier emits and writes nothing");
+        assert!(
+            out.is_empty() && self.writes.is_empty(),
+            "an initial barrier emits and writes nothing"
+        );
     }
 
     fn run(&mut self) -> Vec<Chunk> {
@@ -151,12 +182,19 @@ impl OperatorDriver {
 
     fn answer(&mut self, request: StateRequest, cx: &mut OpContext) {
         match request {
-            StateRequest::LoadShared(_) | StateRequest::Range { .. } => panic!("operators that act on time are tested in tests/event_time"),
+            StateRequest::LoadShared(_) | StateRequest::Range { .. } => {
+                panic!("operators that act on time are tested in tests/event_time")
+            }
             StateRequest::Load(table) => {
                 // In two parts, to see that an operator takes several.
                 let rows = self.tables.batch(table);
                 let half = rows.num_rows() / 2;
-                let part = |from: usize, len: usize, last: bool| StateRows { table, rows: rows.slice(from, len), keys: None, last };
+                let part = |from: usize, len: usize, last: bool| StateRows {
+                    table,
+                    rows: rows.slice(from, len),
+                    keys: None,
+                    last,
+                };
                 self.operator.supply(part(0, half, false), cx).unwrap();
                 self.operator.supply(part(half, rows.num_rows() - half, true), cx).unwrap();
             }
@@ -166,7 +204,9 @@ impl OperatorDriver {
             }
             StateRequest::Backfill { table, columns, position, limit, .. } => {
                 let page = self.tables.page(table, position.as_deref(), limit.min(self.page_rows));
-                self.operator.supply(StateRows { rows: page.rows.project(&columns).unwrap(), ..page }, cx).unwrap();
+                self.operator
+                    .supply(StateRows { rows: page.rows.project(&columns).unwrap(), ..page }, cx)
+                    .unwrap();
             }
             StateRequest::Get { table, keys } => {
                 let rows = self.tables.get(table, &keys);
@@ -175,13 +215,20 @@ impl OperatorDriver {
             StateRequest::Function(_) => panic!("no task calls functions here"),
             StateRequest::Lookup { table, prefixes, columns, .. } => {
                 let rows = self.tables.with_prefixes(table, &prefixes).project(&columns).unwrap();
-                self.operator.supply(StateRows { table, rows, keys: None, last: true }, cx).unwrap();
+                self.operator
+                    .supply(StateRows { table, rows, keys: None, last: true }, cx)
+                    .unwrap();
             }
             StateRequest::Prefixes { table, prefixes } => {
                 // In two parts, and an empty end.
                 let rows = self.tables.with_prefixes(table, &prefixes);
                 let half = rows.num_rows() / 2;
-                let part = |from: usize, len: usize, last: bool| StateRows { table, rows: rows.slice(from, len), keys: None, last };
+                let part = |from: usize, len: usize, last: bool| StateRows {
+                    table,
+                    rows: rows.slice(from, len),
+                    keys: None,
+                    last,
+                };
                 self.operator.supply(part(0, half, false), cx).unwrap();
                 self.operator.supply(part(half, rows.num_rows() - half, false), cx).unwrap();
                 self.operator.supply(part(0, 0, true), cx).unwrap();
@@ -206,7 +253,14 @@ impl OperatorDriver {
     fn next_barrier(&mut self, kind: BarrierKind) -> Barrier {
         let prev = Epoch(self.epoch);
         self.epoch += 1 << 16;
-        Barrier { domain: DomainId(1), epoch: Epoch(self.epoch), prev, term: 1, kind, mutation: None }
+        Barrier {
+            domain: DomainId(1),
+            epoch: Epoch(self.epoch),
+            prev,
+            term: 1,
+            kind,
+            mutation: None,
+        }
     }
 
     pub fn barrier(&mut self, kind: BarrierKind) -> Vec<Chunk> {

@@ -1,7 +1,9 @@
 //! Hash join against a nested loop: after every barrier, what was emitted sums to the join of all input.
 
 use super::driver::{MemoryTables, OperatorDriver};
-use super::rows::{ModelBag, ModelRow, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
+use super::rows::{
+    ModelBag, ModelRow, TextBag, accumulate, add, chunk, random_changes, schema, table, text,
+};
 use arrow::datatypes::DataType;
 use datafusion::prelude::col;
 use eddyline_operators::join::HashJoin;
@@ -21,7 +23,11 @@ pub struct JoinCase {
 }
 
 impl JoinCase {
-    pub fn new(kind: JoinKind, columns: [Vec<(&'static str, DataType)>; 2], keys: [&[usize]; 2]) -> Self {
+    pub fn new(
+        kind: JoinKind,
+        columns: [Vec<(&'static str, DataType)>; 2],
+        keys: [&[usize]; 2],
+    ) -> Self {
         let side = |port: usize| JoinSide {
             edge: EdgeId(port as u32),
             schema: schema(&columns[port]),
@@ -36,31 +42,54 @@ impl JoinCase {
             JoinKind::LeftMark => (0..left).chain([both]).collect(),
             _ => (0..both).collect(),
         };
-        let node = JoinNode { kind, left: side(0), right: side(1), null_equal: false, residual: None, output };
+        let node = JoinNode {
+            kind,
+            left: side(0),
+            right: side(1),
+            null_equal: false,
+            residual: None,
+            output,
+        };
         JoinCase { columns, node, less: None }
     }
 
     pub fn less(mut self, a: usize, b: usize) -> Self {
         let expr = col(format!("c{a}")).lt(col(format!("c{b}")));
         let bytes = eddyline_expr::encode::encode_positional(&expr).unwrap();
-        self.node.residual = Some(Expr { bytes, text: format!("c{a} < c{b}"), data_type: DataType::Boolean, nullable: true });
+        self.node.residual = Some(Expr {
+            bytes,
+            text: format!("c{a} < c{b}"),
+            data_type: DataType::Boolean,
+            nullable: true,
+        });
         self.less = Some((a, b));
         self
     }
 
     pub fn tables(&self) -> MemoryTables {
-        MemoryTables::new([&self.node.left, &self.node.right].into_iter().zip(&self.columns).map(|(side, columns)| {
-            let mut columns = columns.clone();
-            let rest = if side.stream_key.is_empty() { (0..columns.len()).collect() } else { side.stream_key.clone() };
-            let mut key = side.keys.clone();
-            key.extend(rest.into_iter().filter(|c| !side.keys.contains(c)));
-            columns.push(("_weight", INT));
-            table(side.state.0, "side", &columns, &key, side.keys.len())
-        }))
+        MemoryTables::new([&self.node.left, &self.node.right].into_iter().zip(&self.columns).map(
+            |(side, columns)| {
+                let mut columns = columns.clone();
+                let rest = if side.stream_key.is_empty() {
+                    (0..columns.len()).collect()
+                } else {
+                    side.stream_key.clone()
+                };
+                let mut key = side.keys.clone();
+                key.extend(rest.into_iter().filter(|c| !side.keys.contains(c)));
+                columns.push(("_weight", INT));
+                table(side.state.0, "side", &columns, &key, side.keys.len())
+            },
+        ))
     }
 
     pub fn driver(&self) -> OperatorDriver {
-        let all: Vec<_> = self.columns[0].iter().chain(&self.columns[1]).cloned().chain([("mark", DataType::Boolean)]).collect();
+        let all: Vec<_> = self.columns[0]
+            .iter()
+            .chain(&self.columns[1])
+            .cloned()
+            .chain([("mark", DataType::Boolean)])
+            .collect();
         let output: Vec<_> = self.node.output.iter().map(|c| all[*c].clone()).collect();
         let (node, output) = (self.node.clone(), schema(&output));
         OperatorDriver::started(self.tables(), move |tables| {
@@ -70,9 +99,14 @@ impl JoinCase {
 
     fn matches(&self, left: &ModelRow, right: &ModelRow) -> bool {
         let keys = self.node.left.keys.iter().zip(&self.node.right.keys);
-        let equal = keys.into_iter().all(|(l, r)| left[*l] == right[*r] && (self.node.null_equal || left[*l].is_some()));
+        let equal = keys
+            .into_iter()
+            .all(|(l, r)| left[*l] == right[*r] && (self.node.null_equal || left[*l].is_some()));
         let both: Vec<Option<i64>> = left.iter().chain(right).copied().collect();
-        equal && self.less.is_none_or(|(a, b)| both[a].is_some() && both[b].is_some() && both[a] < both[b])
+        equal
+            && self
+                .less
+                .is_none_or(|(a, b)| both[a].is_some() && both[b].is_some() && both[a] < both[b])
     }
 
     fn model(&self, bags: &[ModelBag; 2]) -> TextBag {
@@ -80,7 +114,8 @@ impl JoinCase {
         let width = [self.columns[0].len(), self.columns[1].len()];
         let mut emit = |left: &ModelRow, right: &ModelRow, mark: bool, weight: i64| {
             let types = self.columns[0].iter().chain(&self.columns[1]);
-            let mut all: Vec<String> = left.iter().chain(right).zip(types).map(|(v, (_, t))| text(t, *v)).collect();
+            let mut all: Vec<String> =
+                left.iter().chain(right).zip(types).map(|(v, (_, t))| text(t, *v)).collect();
             all.push(mark.to_string());
             add(&mut result, self.node.output.iter().map(|c| all[*c].clone()).collect(), weight);
         };
@@ -124,7 +159,13 @@ fn check(case: &JoinCase, seeds: std::ops::Range<u64>, ranges: [&[i64]; 2]) {
             for _ in 0..random.random_range(0..5) {
                 let port = random.random_range(0..2);
                 let count = random.random_range(1..12);
-                let mut changes = random_changes(&mut random, &mut bags[port], ranges[port], count, sides[port].append_only);
+                let mut changes = random_changes(
+                    &mut random,
+                    &mut bags[port],
+                    ranges[port],
+                    count,
+                    sides[port].append_only,
+                );
                 if !sides[port].stream_key.is_empty() {
                     // Unique rows: the last column is a counter.
                     for (row, _) in &mut changes {
@@ -135,13 +176,26 @@ fn check(case: &JoinCase, seeds: std::ops::Range<u64>, ranges: [&[i64]; 2]) {
                 }
                 // A chunk may come in pieces.
                 let cut = random.random_range(0..=changes.len());
-                for part in [&changes[..cut], &changes[cut..]].into_iter().filter(|p| !p.is_empty()) {
-                    driver.push(port, chunk(&inputs[port], part)).iter().for_each(|c| accumulate(&mut output, c));
+                for part in [&changes[..cut], &changes[cut..]].into_iter().filter(|p| !p.is_empty())
+                {
+                    driver
+                        .push(port, chunk(&inputs[port], part))
+                        .iter()
+                        .for_each(|c| accumulate(&mut output, c));
                 }
             }
-            let kind = if random.random_range(0..3) == 0 { BarrierKind::Checkpoint } else { BarrierKind::Plain };
+            let kind = if random.random_range(0..3) == 0 {
+                BarrierKind::Checkpoint
+            } else {
+                BarrierKind::Plain
+            };
             driver.barrier(kind).iter().for_each(|c| accumulate(&mut output, c));
-            assert_eq!(output, case.model(&bags), "{:?}, seed {seed}, epoch {epoch}", case.node.kind);
+            assert_eq!(
+                output,
+                case.model(&bags),
+                "{:?}, seed {seed}, epoch {epoch}",
+                case.node.kind
+            );
             if kind == BarrierKind::Checkpoint {
                 saved = (bags.clone(), output.clone());
                 if random.random_range(0..2) == 0 {
@@ -155,8 +209,15 @@ fn check(case: &JoinCase, seeds: std::ops::Range<u64>, ranges: [&[i64]; 2]) {
     }
 }
 
-const KINDS: [JoinKind; 7] =
-    [JoinKind::Inner, JoinKind::Left, JoinKind::Right, JoinKind::Full, JoinKind::LeftSemi, JoinKind::LeftAnti, JoinKind::LeftMark];
+const KINDS: [JoinKind; 7] = [
+    JoinKind::Inner,
+    JoinKind::Left,
+    JoinKind::Right,
+    JoinKind::Full,
+    JoinKind::LeftSemi,
+    JoinKind::LeftAnti,
+    JoinKind::LeftMark,
+];
 
 fn two_columns() -> [Vec<(&'static str, DataType)>; 2] {
     [vec![("k", INT), ("a", DataType::Utf8)], vec![("j", INT), ("b", INT)]]
@@ -186,16 +247,23 @@ fn keyed_rows_are_inserted_without_reading_their_side() {
     }
     for seed in 0..200 {
         let mut random = eddyline_env::random::seeded(seed);
-        let (mut driver, mut bags, mut output) = (case.driver(), [ModelBag::new(), ModelBag::new()], TextBag::new());
+        let (mut driver, mut bags, mut output) =
+            (case.driver(), [ModelBag::new(), ModelBag::new()], TextBag::new());
         for _ in 0..60 {
             let port = usize::from(random.random_bool(0.2));
-            let new: ModelRow = [2, 2, 6].map(|values| Some(random.random_range(0..values))).to_vec();
+            let new: ModelRow =
+                [2, 2, 6].map(|values| Some(random.random_range(0..values))).to_vec();
             let old = bags[port].keys().find(|row| row[2] == new[2]).map(|row| (row.clone(), -1));
-            for (row, weight) in random.random_bool(0.6).then_some((new, 1)).into_iter().chain(old) {
-                driver.push(port, one(&row, weight)).iter().for_each(|rows| accumulate(&mut output, rows));
+            for (row, weight) in random.random_bool(0.6).then_some((new, 1)).into_iter().chain(old)
+            {
+                driver
+                    .push(port, one(&row, weight))
+                    .iter()
+                    .for_each(|rows| accumulate(&mut output, rows));
                 add(&mut bags[port], row, weight);
             }
-            let kind = if random.random_bool(0.4) { BarrierKind::Checkpoint } else { BarrierKind::Plain };
+            let kind =
+                if random.random_bool(0.4) { BarrierKind::Checkpoint } else { BarrierKind::Plain };
             driver.barrier(kind).iter().for_each(|rows| accumulate(&mut output, rows));
             assert_eq!(output, case.model(&bags), "seed {seed}");
             if kind == BarrierKind::Checkpoint && random.random_bool(0.6) {
@@ -216,7 +284,10 @@ fn all_kinds_with_a_residual() {
 #[test]
 fn two_keys_that_may_be_null_on_both_sides() {
     for kind in KINDS {
-        let columns = [vec![("k", INT), ("t", DataType::Utf8), ("a", INT)], vec![("u", DataType::Utf8), ("j", INT)]];
+        let columns = [
+            vec![("k", INT), ("t", DataType::Utf8), ("a", INT)],
+            vec![("u", DataType::Utf8), ("j", INT)],
+        ];
         let mut case = JoinCase::new(kind, columns, [&[0, 1], &[1, 0]]);
         case.node.null_equal = true;
         case.node.output = if kind.pairs() { vec![4, 2, 3] } else { vec![2, 0] };
@@ -227,7 +298,8 @@ fn two_keys_that_may_be_null_on_both_sides() {
 #[test]
 fn append_only_sides_with_a_stream_key() {
     for kind in KINDS {
-        let columns = [vec![("k", INT), ("a", INT), ("id", INT)], vec![("j", DataType::Int64), ("id", INT)]];
+        let columns =
+            [vec![("k", INT), ("a", INT), ("id", INT)], vec![("j", DataType::Int64), ("id", INT)]];
         let mut case = JoinCase::new(kind, columns, [&[0], &[0]]);
         for side in [&mut case.node.left, &mut case.node.right] {
             side.append_only = true;
@@ -239,11 +311,19 @@ fn append_only_sides_with_a_stream_key() {
 
 #[test]
 fn a_join_that_explodes_is_streamed() {
-    let case = JoinCase::new(JoinKind::Full, [vec![("k", INT), ("a", INT)], vec![("j", INT), ("b", INT)]], [&[0], &[0]]);
+    let case = JoinCase::new(
+        JoinKind::Full,
+        [vec![("k", INT), ("a", INT)], vec![("j", INT), ("b", INT)]],
+        [&[0], &[0]],
+    );
     let mut driver = case.driver();
-    let rows = |n: i64| -> Vec<(ModelRow, i64)> { (0..n).map(|i| (vec![Some(1), Some(i)], 1)).collect() };
+    let rows =
+        |n: i64| -> Vec<(ModelRow, i64)> { (0..n).map(|i| (vec![Some(1), Some(i)], 1)).collect() };
     let (left, right) = (schema(&case.columns[0]), schema(&case.columns[1]));
-    assert_eq!(driver.push(0, chunk(&left, &rows(1000))).iter().map(|c| c.num_rows()).sum::<usize>(), 1000);
+    assert_eq!(
+        driver.push(0, chunk(&left, &rows(1000))).iter().map(|c| c.num_rows()).sum::<usize>(),
+        1000
+    );
     let out = driver.push(1, chunk(&right, &rows(100)));
     assert!(out.iter().all(|c| c.num_rows() <= 4096) && out.len() > 25);
     assert_eq!(out.iter().map(|c| c.num_rows()).sum::<usize>(), 100 * 1000 + 1000);
@@ -256,7 +336,8 @@ fn memory_follows_live_rows() {
     let mut driver = case.driver();
     let mut peak = 0;
     for round in 0..40 {
-        let rows: Vec<(ModelRow, i64)> = (0..2000).map(|i| (vec![Some(round * 2000 + i), Some(i)], 1)).collect();
+        let rows: Vec<(ModelRow, i64)> =
+            (0..2000).map(|i| (vec![Some(round * 2000 + i), Some(i)], 1)).collect();
         driver.push(0, chunk(&input, &rows));
         driver.barrier(BarrierKind::Checkpoint);
         driver.push(0, chunk(&input, &rows.into_iter().map(|(r, _)| (r, -1)).collect::<Vec<_>>()));

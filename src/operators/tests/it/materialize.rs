@@ -1,10 +1,14 @@
 //! The three writers against maps: after every barrier the table is what the model says, and so is the sum of what was passed on.
 
 use super::driver::{MemoryTables, OperatorDriver};
-use super::rows::{ModelBag, ModelRow, TextBag, accumulate, chunk, random_changes, random_row, schema, table};
+use super::rows::{
+    ModelBag, ModelRow, TextBag, accumulate, chunk, random_changes, random_row, schema, table,
+};
 use arrow::array::Array;
 use arrow::datatypes::DataType;
-use eddyline_operators::materialize::{KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer};
+use eddyline_operators::materialize::{
+    KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer,
+};
 use eddyline_protocol::BarrierKind;
 use eddyline_types::{Chunk, TableId};
 use rand::RngExt;
@@ -67,15 +71,23 @@ fn keyed_writes_the_net_change_of_each_key() {
                 changes.swap(i, random.random_range(0..=i));
             }
             for part in changes.chunks(5) {
-                driver.push(0, chunk(&schema(&COLUMNS), part)).iter().for_each(|c| accumulate(&mut output, c));
+                driver
+                    .push(0, chunk(&schema(&COLUMNS), part))
+                    .iter()
+                    .for_each(|c| accumulate(&mut output, c));
             }
             let kind = random_kind(&mut random);
             driver.barrier(kind);
             let expected = model(rows.values().map(|r| (r.clone(), 1)));
             assert_eq!(stored(&driver, false), expected, "seed {seed}, epoch {epoch}");
             assert_eq!(output, expected, "seed {seed}, epoch {epoch}");
-            let changed = (0..6).map(Some).chain([None]).filter(|k| before.get(k) != rows.get(k)).count();
-            assert_eq!(driver.writes.iter().map(|w| w.keys.len()).sum::<usize>(), changed, "only changed keys are written");
+            let changed =
+                (0..6).map(Some).chain([None]).filter(|k| before.get(k) != rows.get(k)).count();
+            assert_eq!(
+                driver.writes.iter().map(|w| w.keys.len()).sum::<usize>(),
+                changed,
+                "only changed keys are written"
+            );
             if kind == BarrierKind::Checkpoint {
                 saved = (rows.clone(), output.clone());
             } else if random.random_range(0..4) == 0 {
@@ -89,7 +101,10 @@ fn keyed_writes_the_net_change_of_each_key() {
 #[test]
 fn keyed_refuses_two_rows_of_a_key() {
     let mut driver = keyed();
-    driver.push(0, chunk(&schema(&COLUMNS), &[(vec![Some(1), Some(1)], 1), (vec![Some(1), Some(2)], 1)]));
+    driver.push(
+        0,
+        chunk(&schema(&COLUMNS), &[(vec![Some(1), Some(1)], 1), (vec![Some(1), Some(2)], 1)]),
+    );
     let error = driver.try_barrier(BarrierKind::Plain).unwrap_err();
     assert!(error.to_string().contains("more than one row of a key"), "{error}");
     let mut driver = keyed();
@@ -102,7 +117,9 @@ fn overwrite_keeps_the_last_row_of_a_key() {
     for seed in 0..200 {
         let mut random = eddyline_env::random::seeded(seed);
         let tables = MemoryTables::new([table(1, "t", &COLUMNS, &[0], 1)]);
-        let mut driver = OperatorDriver::started(tables, |tables| Box::new(OverwriteMaterializer::new(tables.desc(T)).unwrap()));
+        let mut driver = OperatorDriver::started(tables, |tables| {
+            Box::new(OverwriteMaterializer::new(tables.desc(T)).unwrap())
+        });
         let (mut rows, mut output): (BTreeMap<Option<i64>, ModelRow>, TextBag) = Default::default();
         let mut saved = (rows.clone(), output.clone());
         for epoch in 0..12 {
@@ -118,7 +135,10 @@ fn overwrite_keeps_the_last_row_of_a_key() {
                         changes.push((row, -1));
                     }
                 }
-                driver.push(0, chunk(&schema(&COLUMNS), &changes)).iter().for_each(|c| accumulate(&mut output, c));
+                driver
+                    .push(0, chunk(&schema(&COLUMNS), &changes))
+                    .iter()
+                    .for_each(|c| accumulate(&mut output, c));
             }
             let kind = random_kind(&mut random);
             driver.barrier(kind).iter().for_each(|c| accumulate(&mut output, c));
@@ -141,17 +161,27 @@ fn overwrite_keeps_the_last_row_of_a_key() {
 #[test]
 fn most_of_a_large_table_may_be_out_of_memory() {
     let tables = MemoryTables::new([table(1, "t", &COLUMNS, &[0], 1)]);
-    let mut driver = OperatorDriver::started(tables, |tables| Box::new(OverwriteMaterializer::new(tables.desc(T)).unwrap()));
-    let rows = |value: i64| (0..50_000).map(|k| (vec![Some(k), Some(value)], 1)).collect::<Vec<(ModelRow, i64)>>();
+    let mut driver = OperatorDriver::started(tables, |tables| {
+        Box::new(OverwriteMaterializer::new(tables.desc(T)).unwrap())
+    });
+    let rows = |value: i64| {
+        (0..50_000).map(|k| (vec![Some(k), Some(value)], 1)).collect::<Vec<(ModelRow, i64)>>()
+    };
     let push = |driver: &mut OperatorDriver, value: i64| -> Vec<Chunk> {
-        rows(value).chunks(4000).flat_map(|part| driver.push(0, chunk(&schema(&COLUMNS), part))).collect()
+        rows(value)
+            .chunks(4000)
+            .flat_map(|part| driver.push(0, chunk(&schema(&COLUMNS), part)))
+            .collect()
     };
     push(&mut driver, 1);
     driver.barrier(BarrierKind::Checkpoint);
     for (value, share) in [(2, 0.9), (3, 0.1), (4, 0.0)] {
         let before = driver.memory_bytes();
         driver.evict(share);
-        assert!(driver.memory_bytes() <= before && driver.state_rows().abs_diff((50_000.0 * share) as usize) < 100);
+        assert!(
+            driver.memory_bytes() <= before
+                && driver.state_rows().abs_diff((50_000.0 * share) as usize) < 100
+        );
         // Evicted rows are read back, so each retraction has the original values.
         let mut output = TextBag::new();
         push(&mut driver, value).iter().for_each(|c| accumulate(&mut output, c));
@@ -168,14 +198,19 @@ fn multiset_stores_multiplicities() {
         let mut columns = COLUMNS.to_vec();
         columns.push(("_weight", DataType::Int64));
         let tables = MemoryTables::new([table(1, "view", &columns, &[0, 1], 2)]);
-        let mut driver = OperatorDriver::started(tables, |tables| Box::new(MultisetMaterializer::new(tables.desc(T)).unwrap()));
+        let mut driver = OperatorDriver::started(tables, |tables| {
+            Box::new(MultisetMaterializer::new(tables.desc(T)).unwrap())
+        });
         let (mut bag, mut output): (ModelBag, TextBag) = Default::default();
         let mut saved = (bag.clone(), output.clone());
         for epoch in 0..12 {
             for _ in 0..random.random_range(0..3) {
                 let count = random.random_range(1..10);
                 let changes = random_changes(&mut random, &mut bag, &[3, 3], count, false);
-                driver.push(0, chunk(&schema(&COLUMNS), &changes)).iter().for_each(|c| accumulate(&mut output, c));
+                driver
+                    .push(0, chunk(&schema(&COLUMNS), &changes))
+                    .iter()
+                    .for_each(|c| accumulate(&mut output, c));
             }
             let kind = random_kind(&mut random);
             driver.barrier(kind);

@@ -9,14 +9,26 @@ use eddyline_protocol::plan::{OrderedRows, RankFunction, TopNNode};
 use eddyline_types::TableId;
 use rand::RngExt;
 
-const INPUT: [(&str, DataType); 3] = [("p", DataType::Int64), ("o", DataType::Int64), ("x", DataType::Utf8)];
-const STATE: [(&str, DataType); 4] = [("p", DataType::Int64), ("o", DataType::Int64), ("x", DataType::Utf8), ("_weight", DataType::Int64)];
-const OUTPUT: [(&str, DataType); 4] = [("p", DataType::Int64), ("o", DataType::Int64), ("x", DataType::Utf8), ("rank", DataType::Int64)];
+const INPUT: [(&str, DataType); 3] =
+    [("p", DataType::Int64), ("o", DataType::Int64), ("x", DataType::Utf8)];
+const STATE: [(&str, DataType); 4] = [
+    ("p", DataType::Int64),
+    ("o", DataType::Int64),
+    ("x", DataType::Utf8),
+    ("_weight", DataType::Int64),
+];
+const OUTPUT: [(&str, DataType); 4] = [
+    ("p", DataType::Int64),
+    ("o", DataType::Int64),
+    ("x", DataType::Utf8),
+    ("rank", DataType::Int64),
+];
 
 /// The rows of a bag that a node shows. NULLs come last.
 fn first_rows(bag: &ModelBag, node: &TopNNode) -> TextBag {
     let key = |v: Option<i64>| (v.is_none(), v);
-    let mut all: Vec<_> = bag.iter().flat_map(|(row, n)| std::iter::repeat_n(row.clone(), *n as usize)).collect();
+    let mut all: Vec<_> =
+        bag.iter().flat_map(|(row, n)| std::iter::repeat_n(row.clone(), *n as usize)).collect();
     // The last column is ordered as text.
     all.sort_by_key(|r| (key(r[0]), key(r[1]), r[2].is_none(), text(&DataType::Utf8, r[2])));
     let mut out = TextBag::new();
@@ -32,7 +44,8 @@ fn first_rows(bag: &ModelBag, node: &TopNNode) -> TextBag {
                 RankFunction::DenseRank => dense,
             };
             if i as u64 >= node.offset && node.limit.is_none_or(|l| number <= l) {
-                let mut cells: Vec<String> = row.iter().zip(&INPUT).map(|(v, (_, t))| text(t, *v)).collect();
+                let mut cells: Vec<String> =
+                    row.iter().zip(&INPUT).map(|(v, (_, t))| text(t, *v)).collect();
                 cells.push(if node.numbered { number.to_string() } else { "0".into() });
                 add(&mut out, cells, 1);
             }
@@ -50,16 +63,29 @@ fn first_rows_of_partitions_are_those_of_the_model() {
         let append_only = random.random_range(0..4) == 0;
         let node = TopNNode {
             rows,
-            rank: [RankFunction::RowNumber, RankFunction::Rank, RankFunction::DenseRank][random.random_range(0..3)],
+            rank: [RankFunction::RowNumber, RankFunction::Rank, RankFunction::DenseRank]
+                [random.random_range(0..3)],
             offset,
-            limit: if append_only || random.random_range(0..5) > 0 { Some(offset + random.random_range(0..4)) } else { None },
+            limit: if append_only || random.random_range(0..5) > 0 {
+                Some(offset + random.random_range(0..4))
+            } else {
+                None
+            },
             numbered: random.random_range(0..2) == 0,
             append_only,
         };
         let tables = MemoryTables::new([table(1, "rows", &STATE, &[0, 1, 2], 1)]);
         let made = node.clone();
         let mut driver = OperatorDriver::started(tables, move |tables| {
-            Box::new(OrderedOperator::top(&made, &schema(&INPUT), &schema(&OUTPUT), tables.desc(TableId(1))).unwrap())
+            Box::new(
+                OrderedOperator::top(
+                    &made,
+                    &schema(&INPUT),
+                    &schema(&OUTPUT),
+                    tables.desc(TableId(1)),
+                )
+                .unwrap(),
+            )
         });
         let (mut bag, mut output) = (ModelBag::new(), TextBag::new());
         let mut saved = (bag.clone(), output.clone());
@@ -67,9 +93,16 @@ fn first_rows_of_partitions_are_those_of_the_model() {
             let count = random.random_range(0..15);
             let changes = random_changes(&mut random, &mut bag, &[3, 5, 12], count, append_only);
             for part in changes.chunks(4) {
-                driver.push(0, super::rows::chunk(&schema(&INPUT), part)).iter().for_each(|c| accumulate(&mut output, c));
+                driver
+                    .push(0, super::rows::chunk(&schema(&INPUT), part))
+                    .iter()
+                    .for_each(|c| accumulate(&mut output, c));
             }
-            let kind = if random.random_range(0..3) == 0 { BarrierKind::Checkpoint } else { BarrierKind::Plain };
+            let kind = if random.random_range(0..3) == 0 {
+                BarrierKind::Checkpoint
+            } else {
+                BarrierKind::Plain
+            };
             driver.barrier(kind).iter().for_each(|c| accumulate(&mut output, c));
             assert_eq!(output, first_rows(&bag, &node), "seed {seed}, epoch {epoch}, {node:?}");
             if kind == BarrierKind::Checkpoint {

@@ -1,7 +1,9 @@
 //! Reachable pairs of a graph against a naive search: after every barrier, what was emitted sums to the closure, however edges come and go.
 
 use super::driver::{MemoryTables, OperatorDriver};
-use super::rows::{ModelBag, ModelRow, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
+use super::rows::{
+    ModelBag, ModelRow, TextBag, accumulate, add, chunk, random_changes, schema, table, text,
+};
 use arrow::datatypes::DataType;
 use eddyline_operators::join::HashJoin;
 use eddyline_operators::recursion::{RecursionOperator, RecursiveTerm, TermStep};
@@ -25,7 +27,14 @@ fn driver(distinct: bool, max_rounds: u64, max_rows: u64) -> OperatorDriver {
         state: TableId(id),
     };
     let (left, right) = (side(&WITH_ROUND, 1, 1), side(&PAIR, 0, 2));
-    let join = JoinNode { kind: JoinKind::Inner, left, right, null_equal: false, residual: None, output: vec![0, 4, 2] };
+    let join = JoinNode {
+        kind: JoinKind::Inner,
+        left,
+        right,
+        null_equal: false,
+        residual: None,
+        output: vec![0, 4, 2],
+    };
     let node = RecursionNode { first: EdgeId(1), distinct, steps: Vec::new(), state: TableId(3) };
     let mut state = PAIR.to_vec();
     if !distinct {
@@ -33,7 +42,9 @@ fn driver(distinct: bool, max_rounds: u64, max_rows: u64) -> OperatorDriver {
     }
     let key: Vec<usize> = (0..state.len()).collect();
     state.extend(["_held", "_founded", "_other", "_round", "_latest"].map(|name| (name, INT)));
-    let weighted = |columns: &[(&'static str, DataType)]| columns.iter().cloned().chain([("_weight", INT)]).collect::<Vec<_>>();
+    let weighted = |columns: &[(&'static str, DataType)]| {
+        columns.iter().cloned().chain([("_weight", INT)]).collect::<Vec<_>>()
+    };
     let tables = MemoryTables::new([
         table(1, "left", &weighted(&WITH_ROUND), &[1, 0, 2], 0),
         table(2, "right", &weighted(&PAIR), &[0, 1], 0),
@@ -41,9 +52,19 @@ fn driver(distinct: bool, max_rounds: u64, max_rows: u64) -> OperatorDriver {
     ]);
     OperatorDriver::started(tables, move |tables| {
         let find = |id| Ok(tables.desc(id));
-        let operator = Box::new(HashJoin::new(&join, schema(&WITH_ROUND), &find).unwrap().fully_resident());
-        let term = RecursiveTerm::new(vec![TermStep { port: 0, other: Some(1), tables: vec![TableId(1), TableId(2)], operator }]);
-        Box::new(RecursionOperator::new(&node, &schema(&PAIR), term, &find).unwrap().with_limits(max_rounds, max_rows))
+        let operator =
+            Box::new(HashJoin::new(&join, schema(&WITH_ROUND), &find).unwrap().fully_resident());
+        let term = RecursiveTerm::new(vec![TermStep {
+            port: 0,
+            other: Some(1),
+            tables: vec![TableId(1), TableId(2)],
+            operator,
+        }]);
+        Box::new(
+            RecursionOperator::new(&node, &schema(&PAIR), term, &find)
+                .unwrap()
+                .with_limits(max_rounds, max_rows),
+        )
     })
 }
 
@@ -87,9 +108,17 @@ fn what_is_reachable_follows_every_change_of_the_graph() {
                     assert!(out.is_empty(), "the result follows at the barrier");
                 }
             }
-            let kind = if random.random_range(0..3) == 0 { BarrierKind::Checkpoint } else { BarrierKind::Plain };
+            let kind = if random.random_range(0..3) == 0 {
+                BarrierKind::Checkpoint
+            } else {
+                BarrierKind::Plain
+            };
             driver.barrier(kind).iter().for_each(|c| accumulate(&mut output, c));
-            assert_eq!(output, model(&first, &edges, distinct, max_rounds), "seed {seed}, epoch {epoch}, distinct {distinct}");
+            assert_eq!(
+                output,
+                model(&first, &edges, distinct, max_rounds),
+                "seed {seed}, epoch {epoch}, distinct {distinct}"
+            );
             if kind == BarrierKind::Checkpoint {
                 saved = (first.clone(), edges.clone(), output.clone());
             } else if random.random_range(0..4) == 0 {
@@ -139,9 +168,11 @@ fn what_was_left_out_comes_when_there_is_room() {
             }
         }
         // Few edges remain, and no cycles.
-        let ends: Vec<ModelRow> = edges.keys().filter(|e| e[0].is_some() && e[0] < e[1]).take(5).cloned().collect();
+        let ends: Vec<ModelRow> =
+            edges.keys().filter(|e| e[0].is_some() && e[0] < e[1]).take(5).cloned().collect();
         let left = |edge: &ModelRow| i64::from(ends.contains(edge));
-        let gone: Vec<(ModelRow, i64)> = edges.iter().map(|(e, w)| (e.clone(), left(e) - w)).filter(|(_, w)| *w != 0).collect();
+        let gone: Vec<(ModelRow, i64)> =
+            edges.iter().map(|(e, w)| (e.clone(), left(e) - w)).filter(|(_, w)| *w != 0).collect();
         gone.iter().for_each(|(edge, weight)| add(&mut edges, edge.clone(), *weight));
         driver.push(1, chunk(&schema(&PAIR), &gone));
         driver.barrier(BarrierKind::Plain).iter().for_each(|c| accumulate(&mut output, c));

@@ -10,7 +10,9 @@ use super::join;
 use super::rows::table;
 use arrow::array::Array;
 use arrow::datatypes::DataType;
-use eddyline_operators::materialize::{KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer};
+use eddyline_operators::materialize::{
+    KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer,
+};
 use eddyline_protocol::BarrierKind;
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::plan::{AggCall, AggFunction, JoinKind};
@@ -103,7 +105,10 @@ fn run(script: &str, subject: &mut dyn ScriptTarget) -> String {
             let tables = subject.driver().tables.clone();
             show_writes(&mut out, &tables, &writes);
         } else if let Some(port) = line.strip_prefix("push ") {
-            let text: String = lines.by_ref().take_while(|l| !l.is_empty()).fold(String::new(), |text, l| text + l + "\n");
+            let text: String = lines
+                .by_ref()
+                .take_while(|l| !l.is_empty())
+                .fold(String::new(), |text, l| text + l + "\n");
             writeln!(out, "{text}").unwrap();
             let chunks = subject.push(port.parse().unwrap(), text.parse().unwrap());
             show(&mut out, &chunks);
@@ -112,7 +117,10 @@ fn run(script: &str, subject: &mut dyn ScriptTarget) -> String {
         } else if line == "background" {
             let chunks = subject.background();
             show(&mut out, &chunks);
-            quote(&mut out, if subject.driver().is_backfilled() { "complete" } else { "not complete" });
+            quote(
+                &mut out,
+                if subject.driver().is_backfilled() { "complete" } else { "not complete" },
+            );
         } else {
             assert!(line.is_empty() || line.starts_with('#'), "not an event: {line}");
         }
@@ -125,7 +133,9 @@ fn run(script: &str, subject: &mut dyn ScriptTarget) -> String {
 }
 
 fn script(name: &str, subject: &mut dyn ScriptTarget) {
-    let path = std::path::Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("scripts").join(name);
+    let path = std::path::Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap())
+        .join("scripts")
+        .join(name);
     let text = std::fs::read_to_string(&path).unwrap();
     let found = run(&text, subject);
     if std::env::var_os("BLESS").is_some() {
@@ -143,7 +153,10 @@ fn hash_agg() {
         call(AggFunction::Max, Some(1), INT),
         AggCall { distinct: true, ..call(AggFunction::Count, Some(1), INT) },
     ];
-    script("hash_agg.txt", &mut agg::AggCase::new(&[("k", INT), ("v", INT)], &[0], calls, false).driver());
+    script(
+        "hash_agg.txt",
+        &mut agg::AggCase::new(&[("k", INT), ("v", INT)], &[0], calls, false).driver(),
+    );
 }
 
 #[test]
@@ -155,7 +168,10 @@ fn global_agg() {
 #[test]
 fn full_join() {
     let columns = [vec![("k", INT), ("a", INT)], vec![("j", INT), ("b", INT)]];
-    script("full_join.txt", &mut join::JoinCase::new(JoinKind::Full, columns, [&[0], &[0]]).less(1, 3).driver());
+    script(
+        "full_join.txt",
+        &mut join::JoinCase::new(JoinKind::Full, columns, [&[0], &[0]]).less(1, 3).driver(),
+    );
 }
 
 #[test]
@@ -165,10 +181,25 @@ fn materialize() {
     weighted.push(("_weight", INT));
     let id = TableId(1);
     let keyed = MemoryTables::new([table(1, "view", &columns, &[0], 1)]);
-    script("keyed.txt", &mut OperatorDriver::started(keyed.clone(), move |t| Box::new(KeyedMaterializer::new(t.desc(id)).unwrap())));
-    script("overwrite.txt", &mut OperatorDriver::started(keyed, move |t| Box::new(OverwriteMaterializer::new(t.desc(id)).unwrap())));
+    script(
+        "keyed.txt",
+        &mut OperatorDriver::started(keyed.clone(), move |t| {
+            Box::new(KeyedMaterializer::new(t.desc(id)).unwrap())
+        }),
+    );
+    script(
+        "overwrite.txt",
+        &mut OperatorDriver::started(keyed, move |t| {
+            Box::new(OverwriteMaterializer::new(t.desc(id)).unwrap())
+        }),
+    );
     let bag = MemoryTables::new([table(1, "view", &weighted, &[0, 1], 2)]);
-    script("multiset.txt", &mut OperatorDriver::started(bag, move |t| Box::new(MultisetMaterializer::new(t.desc(id)).unwrap())));
+    script(
+        "multiset.txt",
+        &mut OperatorDriver::started(bag, move |t| {
+            Box::new(MultisetMaterializer::new(t.desc(id)).unwrap())
+        }),
+    );
 }
 
 #[test]

@@ -37,7 +37,14 @@ struct BenchmarkRun {
 
 impl BenchmarkRun {
     fn new(operator: Box<dyn Operator>, tables: MemoryTables) -> Self {
-        let mut run = BenchmarkRun { operator, tables, cx: OpContext::default(), epoch: 1 << 40, emitted: 0, written: 0 };
+        let mut run = BenchmarkRun {
+            operator,
+            tables,
+            cx: OpContext::default(),
+            epoch: 1 << 40,
+            emitted: 0,
+            written: 0,
+        };
         run.drain();
         run.barrier(BarrierKind::Initial);
         run
@@ -53,7 +60,9 @@ impl BenchmarkRun {
                     for request in requests {
                         let StateRequest::Load(table) = request else { panic!("only loads") };
                         let rows = RecordBatch::new_empty(self.tables.desc(table).schema);
-                        self.operator.supply(StateRows { table, rows, keys: None, last: true }, &mut self.cx).unwrap();
+                        self.operator
+                            .supply(StateRows { table, rows, keys: None, last: true }, &mut self.cx)
+                            .unwrap();
                     }
                 }
             }
@@ -68,7 +77,14 @@ impl BenchmarkRun {
     fn barrier(&mut self, kind: BarrierKind) {
         let prev = Epoch(self.epoch);
         self.epoch += 1;
-        let barrier = Barrier { domain: DomainId(1), epoch: Epoch(self.epoch), prev, term: 1, kind, mutation: None };
+        let barrier = Barrier {
+            domain: DomainId(1),
+            epoch: Epoch(self.epoch),
+            prev,
+            term: 1,
+            kind,
+            mutation: None,
+        };
         self.operator.barrier(&barrier, &mut self.cx).unwrap();
         self.drain();
         self.written += self.cx.writes.drain(..).map(|w| w.rows.num_rows()).sum::<usize>();
@@ -88,7 +104,8 @@ impl BenchmarkRun {
             if (i + 1) % per_barrier == 0 {
                 let checkpoint = (i + 1) % (10 * per_barrier) == 0;
                 self.barrier(if checkpoint { BarrierKind::Checkpoint } else { BarrierKind::Plain });
-                *(if checkpoint { &mut in_checkpoint } else { &mut in_barrier }) += cpu_nanos() - pushed;
+                *(if checkpoint { &mut in_checkpoint } else { &mut in_barrier }) +=
+                    cpu_nanos() - pushed;
             }
         }
         let per_row = |nanos: u64| nanos as f64 / rows as f64;
@@ -126,7 +143,8 @@ fn speed_of_hash_aggregate() {
             let input = schema(&case.columns);
             let tables = case.tables();
             let output = schema(&[case.columns[0].clone(), ("n", INT), ("s", INT)]);
-            let operator = HashAgg::new(&case.node, &input, output, &|id| Ok(tables.desc(id))).unwrap();
+            let operator =
+                HashAgg::new(&case.node, &input, output, &|id| Ok(tables.desc(id))).unwrap();
             let mut run = BenchmarkRun::new(Box::new(operator), tables);
             let mut random = eddyline_env::random::seeded(1);
             let chunks: Vec<(usize, Chunk)> = (0..1000)
@@ -134,11 +152,22 @@ fn speed_of_hash_aggregate() {
                     let k: Vec<i64> = (0..CHUNK).map(|_| random.random_range(0..keys)).collect();
                     let v: Vec<i64> = (0..CHUNK).map(|_| random.random_range(0..1000)).collect();
                     let k: ArrayRef = if text_key {
-                        Arc::new(StringArray::from_iter_values(k.iter().map(|k| format!("user-{k}"))))
+                        Arc::new(StringArray::from_iter_values(
+                            k.iter().map(|k| format!("user-{k}")),
+                        ))
                     } else {
                         Arc::new(Int64Array::from(k))
                     };
-                    (0, Chunk::append_only(RecordBatch::try_new(input.clone(), vec![k, Arc::new(Int64Array::from(v))]).unwrap()))
+                    (
+                        0,
+                        Chunk::append_only(
+                            RecordBatch::try_new(
+                                input.clone(),
+                                vec![k, Arc::new(Int64Array::from(v))],
+                            )
+                            .unwrap(),
+                        ),
+                    )
                 })
                 .collect();
             run.measure(&format!("{name}, {keys} keys, cold"), &chunks[..500], 24);
@@ -168,7 +197,10 @@ fn auctions_and_bids(schemas: &[SchemaRef; 2], rounds: i64, unique: bool) -> Vec
         chunks.push((0, ints(&schemas[0], vec![ids, category, time, expires])));
         for part in 0..4 {
             let rows: Vec<i64> = (0..per_round * 15 / 4).collect();
-            let auction = rows.iter().map(|_| (round * per_round + random.random_range(-200..per_round)).max(0)).collect();
+            let auction = rows
+                .iter()
+                .map(|_| (round * per_round + random.random_range(-200..per_round)).max(0))
+                .collect();
             let price = rows.iter().map(|_| random.random_range(1..100_000)).collect();
             let time: Vec<i64> = rows.iter().map(|i| (round * per_round) * 1000 + i * 60).collect();
             let mut columns = vec![auction, price, time];
@@ -186,10 +218,16 @@ fn auctions_and_bids(schemas: &[SchemaRef; 2], rounds: i64, unique: bool) -> Vec
 fn speed_of_hash_join() {
     let auction = vec![("id", INT), ("category", INT), ("date_time", INT), ("expires", INT)];
     let bid = [("auction", INT), ("price", INT), ("time", INT), ("row_id", INT)];
-    for (name, unique, residual) in
-        [("bids with stream keys", true, false), ("bids with stream keys, residual", true, true), ("bids without keys", false, false)]
-    {
-        let mut case = join::JoinCase::new(JoinKind::Inner, [auction.clone(), bid[..if unique { 4 } else { 3 }].to_vec()], [&[0], &[0]]);
+    for (name, unique, residual) in [
+        ("bids with stream keys", true, false),
+        ("bids with stream keys, residual", true, true),
+        ("bids without keys", false, false),
+    ] {
+        let mut case = join::JoinCase::new(
+            JoinKind::Inner,
+            [auction.clone(), bid[..if unique { 4 } else { 3 }].to_vec()],
+            [&[0], &[0]],
+        );
         case.node.output = vec![0, 1, 5, 6];
         if residual {
             case = case.less(6, 3);

@@ -8,8 +8,17 @@ fn a_stale_leader_does_not_report_its_successors_commits_as_rolled_back() {
     let (table, domain, attempt) = rig.table("t");
     rig.settle(domain, attempt);
     // The successor may also have created the table.
-    for (job, lead, reply) in [(table, LEAD + 1, "refuse 7 ED002"), (99, LEAD + 1, "refuse 7 ED002"), (table, LEAD - 1, "refuse 7 40001")] {
-        let wait = MetaRequest::WaitCommitted { job: JobId(job), generation: lead << LEAD_SHIFT, epoch: Epoch::MAX }.with_ticket(7);
+    for (job, lead, reply) in [
+        (table, LEAD + 1, "refuse 7 ED002"),
+        (99, LEAD + 1, "refuse 7 ED002"),
+        (table, LEAD - 1, "refuse 7 40001"),
+    ] {
+        let wait = MetaRequest::WaitCommitted {
+            job: JobId(job),
+            generation: lead << LEAD_SHIFT,
+            epoch: Epoch::MAX,
+        }
+        .with_ticket(7);
         assert_eq!(rig.step(wait), [reply]);
     }
 }
@@ -59,7 +68,10 @@ fn repeated_failures_cut_off_the_culprit_and_what_reads_it() {
                 rig.uploaded(d, 1, at);
             }
         }
-        assert_eq!(rig.applied().last().map(String::as_str), Some(format!("reply {ticket} Created(ObjectId({}))", ticket + 1)).as_deref());
+        assert_eq!(
+            rig.applied().last().map(String::as_str),
+            Some(format!("reply {ticket} Created(ObjectId({}))", ticket + 1)).as_deref()
+        );
     }
     let mut attempt = 1;
     let mut last = Vec::new();
@@ -130,7 +142,10 @@ fn a_restart_drops_what_was_being_created_and_rebuilds_the_rest() {
         epochs: vec![],
         command: None,
     };
-    assert_eq!(next.step(CoordinatorEvent::NodeUp { node: NODE }), ["build d1 a1 [1 new]", "propose drop [2]"]);
+    assert_eq!(
+        next.step(CoordinatorEvent::NodeUp { node: NODE }),
+        ["build d1 a1 [1 new]", "propose drop [2]"]
+    );
     next.applied();
     assert!(next.state.catalog.find_any("public", "v").is_none());
 }
@@ -154,7 +169,10 @@ fn pausing_and_shutting_down_send_one_last_barrier() {
     let (_, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
-    assert_eq!(rig.step(MetaRequest::Pause { paused: true }.with_ticket(1)), ["reply 1 Done", "inject d1 a1 e1 Plain [1] pause"]);
+    assert_eq!(
+        rig.step(MetaRequest::Pause { paused: true }.with_ticket(1)),
+        ["reply 1 Done", "inject d1 a1 e1 Plain [1] pause"]
+    );
     rig.collected(d, a, 5, &[]);
     let lines = rig.step(MetaRequest::Shutdown.with_ticket(2));
     assert_eq!(lines, ["inject d1 a1 e2 Checkpoint [1]"]);
@@ -186,17 +204,28 @@ fn a_store_that_is_away_stalls_its_domains_and_fails_no_job() {
     rig.settle(d, a);
     rig.epochs.clear();
     let job = JobId(t);
-    assert_eq!(rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0)), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(
+        rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0)),
+        ["inject d1 a1 e1 Checkpoint [1]"]
+    );
     assert_eq!(rig.collected(d, a, 1, &[]), [""; 0]);
     let epoch = rig.epochs[0];
     rig.wait(1, job, epoch);
     // Ten minutes, longer than any number of failures in a row would be forgiven.
     for second in 0..600 {
         let error = Error::unavailable("the store does not answer");
-        let mut lines = rig.said(ExecutorEvent::Stalled { domain: DomainId(d), attempt: full(a), error });
-        assert_eq!(lines.iter().any(|l| l.ends_with("pause")), second == 0, "sources wait: {lines:?}");
+        let mut lines =
+            rig.said(ExecutorEvent::Stalled { domain: DomainId(d), attempt: full(a), error });
+        assert_eq!(
+            lines.iter().any(|l| l.ends_with("pause")),
+            second == 0,
+            "sources wait: {lines:?}"
+        );
         lines.extend(rig.after_ms(1000));
-        assert!(!lines.iter().any(|l| l.starts_with("reset") || l.starts_with("refuse")), "{lines:?}");
+        assert!(
+            !lines.iter().any(|l| l.starts_with("reset") || l.starts_with("refuse")),
+            "{lines:?}"
+        );
         while lines.iter().any(|l| l.starts_with("inject")) {
             lines = rig.collected(d, a, 0, &[]);
         }
@@ -214,7 +243,14 @@ fn a_node_that_is_to_have_no_shards_gives_them_away_after_a_checkpoint() {
     let (t, d, a) = rig.table("t");
     let info = |address: &str, is_drained: bool| {
         let (address, version) = (address.to_owned(), String::new());
-        Box::new(NodeInfo { address, roles: vec![NodeRole::Compute], version, client_address: None, started_ms: 0, is_drained })
+        Box::new(NodeInfo {
+            address,
+            roles: vec![NodeRole::Compute],
+            version,
+            client_address: None,
+            started_ms: 0,
+            is_drained,
+        })
     };
     rig.step(MetaRequest::Register { node: None, info: info("here", false) }.with_ticket(1));
     rig.applied();
@@ -222,7 +258,11 @@ fn a_node_that_is_to_have_no_shards_gives_them_away_after_a_checkpoint() {
     rig.epochs.clear();
     rig.step(MetaRequest::Register { node: Some(NODE), info: info("here", true) }.with_ticket(2));
     assert_eq!(rig.applied(), ["reply 2 Registered(NodeId(1))"]);
-    assert_eq!(rig.step(MetaRequest::WaitDrained { node: NODE }.with_ticket(3)), ["refuse 3 55000"], "there is nowhere to go");
+    assert_eq!(
+        rig.step(MetaRequest::WaitDrained { node: NODE }.with_ticket(3)),
+        ["refuse 3 55000"],
+        "there is nowhere to go"
+    );
 
     let other = NodeId(2);
     rig.step(CoordinatorEvent::NodeUp { node: other });
@@ -235,7 +275,10 @@ fn a_node_that_is_to_have_no_shards_gives_them_away_after_a_checkpoint() {
     assert_eq!(build, ["reply 4 Done", "build d1 a2 [1 at e1]"]);
     assert!(rig.coordinator.compute_nodes.places().values().flatten().all(|node| *node == other));
     let target = full_target(BuildTarget::Domain(DomainId(d), 2));
-    assert_eq!(rig.step(CoordinatorEvent::BuildDone { node: other, target, result: Ok(()) }), ["inject d1 a2 e2 Initial [1]"]);
+    assert_eq!(
+        rig.step(CoordinatorEvent::BuildDone { node: other, target, result: Ok(()) }),
+        ["inject d1 a2 e2 Initial [1]"]
+    );
     assert_eq!(rig.coordinator.dml_node_of(JobId(t)), Some(other));
 
     // The next one is to go too, before the shards run there.
@@ -247,7 +290,14 @@ fn a_node_that_is_to_have_no_shards_gives_them_away_after_a_checkpoint() {
     rig.applied();
     assert_eq!(rig.step(MetaRequest::WaitDrained { node: other }.with_ticket(7)), [""; 0]);
     let epoch = *rig.epochs.last().unwrap();
-    let event = ExecutorEvent::Collected { domain: DomainId(d), attempt: full(2), epoch, backfilled: vec![], rows: 0, awake: Vec::new() };
+    let event = ExecutorEvent::Collected {
+        domain: DomainId(d),
+        attempt: full(2),
+        epoch,
+        backfilled: vec![],
+        rows: 0,
+        awake: Vec::new(),
+    };
     rig.step(CoordinatorEvent::Executor { node: other, event });
     assert_eq!(rig.injected_after_ms(1000), ["inject d1 a2 e3 Checkpoint [1]"], "it moves on");
 }
@@ -257,9 +307,15 @@ fn the_backoff_of_an_idle_domain_does_not_grow_with_lost_nodes() {
     let mut rig = CoordinatorFixture::new();
     let (_, d, first) = rig.table("t");
     for attempt in first + 1..first + 7 {
-        rig.step(CoordinatorEvent::NodeDown { node: NODE, error: Error::cancelled("the stream was dropped") });
+        rig.step(CoordinatorEvent::NodeDown {
+            node: NODE,
+            error: Error::cancelled("the stream was dropped"),
+        });
         rig.step(CoordinatorEvent::NodeUp { node: NODE });
-        assert!(rig.after_ms(100).iter().any(|line| line.starts_with("build")), "attempt {attempt}");
+        assert!(
+            rig.after_ms(100).iter().any(|line| line.starts_with("build")),
+            "attempt {attempt}"
+        );
         rig.built(BuildTarget::Domain(DomainId(d), attempt));
         rig.collected(d, attempt, 0, &[]);
     }
@@ -272,7 +328,14 @@ fn the_fence_spares_a_checkpoint_in_flight_and_rejects_one_that_was_rolled_back(
     rig.step(MetaRequest::RequestCheckpoint { job: JobId(t) }.with_ticket(0));
     let epoch = *rig.epochs.last().unwrap();
     let object = eddyline_protocol::fence::SstOrigin::Checkpoint(epoch).object_name(1);
-    let file = eddyline_protocol::SstInfo { object, size_bytes: 1, rows: 1, tombstones: 0, tables: vec![], epochs: (epoch, epoch) };
+    let file = eddyline_protocol::SstInfo {
+        object,
+        size_bytes: 1,
+        rows: 1,
+        tombstones: 0,
+        tables: vec![],
+        epochs: (epoch, epoch),
+    };
     let delta = VersionDelta { added: vec![(0, file)], ..VersionDelta::default() };
     let commit = crate::command::EpochCommit {
         domain: DomainId(d),
@@ -282,11 +345,22 @@ fn the_fence_spares_a_checkpoint_in_flight_and_rejects_one_that_was_rolled_back(
         generations: vec![],
         changes: vec![],
     };
-    let late = MetaCommand { term: TERM, changes: vec![MetaChange::CommitEpoch(Box::new(commit)), MetaChange::CommitCompaction { delta }] };
+    let late = MetaCommand {
+        term: TERM,
+        changes: vec![
+            MetaChange::CommitEpoch(Box::new(commit)),
+            MetaChange::CommitCompaction { delta },
+        ],
+    };
     let accepted = |rig: &mut CoordinatorFixture| {
         rig.step(MetaRequest::AdvanceFence { compactions_below: 0 }.with_ticket(1));
         rig.applied();
-        rig.state.clone().apply(&late, TERM).iter().filter(|outcome| **outcome == crate::command::ChangeOutcome::Done).count()
+        rig.state
+            .clone()
+            .apply(&late, TERM)
+            .iter()
+            .filter(|outcome| **outcome == crate::command::ChangeOutcome::Done)
+            .count()
     };
     assert_eq!(accepted(&mut rig), 2, "its barrier is in flight");
     rig.collected(d, a, 1, &[]);

@@ -78,18 +78,39 @@ impl CoordinatorFixture {
     fn applied(&mut self) -> Vec<String> {
         let changes = self.command.take().expect("a command is in flight");
         let outcomes = self.state.apply(&MetaCommand { term: TERM, changes }, TERM);
-        self.step(CoordinatorEvent::Proposed { result: Ok(outcomes), state: Arc::new(self.state.clone()) })
+        self.step(CoordinatorEvent::Proposed {
+            result: Ok(outcomes),
+            state: Arc::new(self.state.clone()),
+        })
     }
 
-    fn collected(&mut self, domain: u32, attempt: u64, rows: u64, backfilled: &[u32]) -> Vec<String> {
+    fn collected(
+        &mut self,
+        domain: u32,
+        attempt: u64,
+        rows: u64,
+        backfilled: &[u32],
+    ) -> Vec<String> {
         let epoch = *self.epochs.last().unwrap();
         let backfilled = backfilled.iter().map(|j| JobId(*j)).collect();
-        self.said(ExecutorEvent::Collected { domain: DomainId(domain), attempt: full(attempt), epoch, backfilled, rows, awake: Vec::new() })
+        self.said(ExecutorEvent::Collected {
+            domain: DomainId(domain),
+            attempt: full(attempt),
+            epoch,
+            backfilled,
+            rows,
+            awake: Vec::new(),
+        })
     }
 
     fn uploaded(&mut self, domain: u32, attempt: u64, epoch: usize) -> Vec<String> {
         let (epoch, delta) = (self.epochs[epoch - 1], VersionDelta::default());
-        self.said(ExecutorEvent::Uploaded { domain: DomainId(domain), attempt: full(attempt), epoch, delta })
+        self.said(ExecutorEvent::Uploaded {
+            domain: DomainId(domain),
+            attempt: full(attempt),
+            epoch,
+            delta,
+        })
     }
 
     fn failed(&mut self, attempt: u64, job: u32) -> Vec<String> {
@@ -108,11 +129,18 @@ impl CoordinatorFixture {
 
     /// A statement of the first generation waits.
     fn wait(&mut self, ticket: ReplyTicket, job: JobId, epoch: Epoch) -> Vec<String> {
-        self.step(MetaRequest::WaitCommitted { job, generation: LEAD << LEAD_SHIFT, epoch }.with_ticket(ticket))
+        self.step(
+            MetaRequest::WaitCommitted { job, generation: LEAD << LEAD_SHIFT, epoch }
+                .with_ticket(ticket),
+        )
     }
 
     fn built(&mut self, target: BuildTarget) -> Vec<String> {
-        self.step(CoordinatorEvent::BuildDone { node: NODE, target: full_target(target), result: Ok(()) })
+        self.step(CoordinatorEvent::BuildDone {
+            node: NODE,
+            target: full_target(target),
+            result: Ok(()),
+        })
     }
 
     fn create(&mut self, ticket: ReplyTicket, name: &str, reads: &[u32]) -> Vec<String> {
@@ -126,7 +154,8 @@ impl CoordinatorFixture {
         self.create(900, name, &[]);
         let lines = self.applied();
         let build = lines.iter().find(|l| l.starts_with("build")).unwrap();
-        let numbers: Vec<u64> = build.split(|c: char| !c.is_ascii_digit()).filter_map(|s| s.parse().ok()).collect();
+        let numbers: Vec<u64> =
+            build.split(|c: char| !c.is_ascii_digit()).filter_map(|s| s.parse().ok()).collect();
         let (domain, attempt, job) = (numbers[0] as u32, numbers[1], numbers[2] as u32);
         self.built(BuildTarget::Domain(DomainId(domain), attempt));
         self.collected(domain, attempt, 0, &[]);
@@ -152,7 +181,9 @@ impl CoordinatorFixture {
     fn show(&mut self, effect: CoordinatorEffect) -> Option<String> {
         Some(match effect {
             CoordinatorEffect::CancelJobs { .. } => return None,
-            CoordinatorEffect::Build { build: BuildRequest { domain, attempt, jobs, .. }, .. } => {
+            CoordinatorEffect::Build {
+                build: BuildRequest { domain, attempt, jobs, .. }, ..
+            } => {
                 let attempt = attempt as u32;
                 let jobs: Vec<String> = jobs
                     .iter()
@@ -173,7 +204,10 @@ impl CoordinatorFixture {
                     None => String::new(),
                     Some(BarrierMutation::Attach { edges }) => format!(" attach {}", edges.len()),
                     Some(BarrierMutation::Drop { jobs }) => {
-                        format!(" drop {}", jobs.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))
+                        format!(
+                            " drop {}",
+                            jobs.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+                        )
                     }
                     Some(BarrierMutation::Pause) => " pause".into(),
                     Some(BarrierMutation::Resume) => " resume".into(),
@@ -186,14 +220,20 @@ impl CoordinatorFixture {
                     jobs.join(", ")
                 )
             }
-            CoordinatorEffect::Reset { jobs, .. } => format!("reset {:?}", jobs.iter().map(|j| j.0).collect::<Vec<_>>()),
+            CoordinatorEffect::Reset { jobs, .. } => {
+                format!("reset {:?}", jobs.iter().map(|j| j.0).collect::<Vec<_>>())
+            }
             CoordinatorEffect::Propose { changes } => {
                 let names: Vec<String> = changes.iter().filter_map(|c| self.name(c)).collect();
                 self.command = Some(changes);
                 format!("propose {}", names.join(" + "))
             }
-            CoordinatorEffect::Reply { ticket, result: Ok(reply) } => format!("reply {ticket} {reply:?}"),
-            CoordinatorEffect::Reply { ticket, result: Err(error) } => format!("refuse {ticket} {}", error.sqlstate().0),
+            CoordinatorEffect::Reply { ticket, result: Ok(reply) } => {
+                format!("reply {ticket} {reply:?}")
+            }
+            CoordinatorEffect::Reply { ticket, result: Err(error) } => {
+                format!("refuse {ticket} {}", error.sqlstate().0)
+            }
             CoordinatorEffect::Publish(_) | CoordinatorEffect::Observe(_) => return None,
         })
     }
@@ -204,17 +244,27 @@ impl CoordinatorFixture {
             MetaChange::SetJobStatus { jobs, status } => match status {
                 JobStatus::Creating => "creating".into(),
                 JobStatus::Running => format!("run {}", jobs[0]),
-                JobStatus::Quarantined { .. } => format!("quarantine {:?}", jobs.iter().map(|j| j.0).collect::<Vec<_>>()),
+                JobStatus::Quarantined { .. } => {
+                    format!("quarantine {:?}", jobs.iter().map(|j| j.0).collect::<Vec<_>>())
+                }
             },
-            MetaChange::DropRelations { ids } => format!("drop {:?}", ids.iter().map(|j| j.0).collect::<Vec<_>>()),
+            MetaChange::DropRelations { ids } => {
+                format!("drop {:?}", ids.iter().map(|j| j.0).collect::<Vec<_>>())
+            }
             MetaChange::CommitEpoch(commit) => {
-                let ready = if commit.ready.is_empty() { String::new() } else { format!(" ready {}", commit.ready[0]) };
+                let ready = if commit.ready.is_empty() {
+                    String::new()
+                } else {
+                    format!(" ready {}", commit.ready[0])
+                };
                 format!("commit d{} {}{ready}", commit.domain, self.epoch(commit.epoch))
             }
             MetaChange::CommitCompaction { .. } => "compaction".into(),
             MetaChange::Catalog(change) => format!("{change:?}"),
             MetaChange::Register { info, .. } => format!("register {}", info.address),
-            MetaChange::AdvanceFence(_) | MetaChange::EnableCodec(_) | MetaChange::Migrate(_) => format!("{change:?}"),
+            MetaChange::AdvanceFence(_) | MetaChange::EnableCodec(_) | MetaChange::Migrate(_) => {
+                format!("{change:?}")
+            }
             MetaChange::Restore { .. } => "restore".into(),
             MetaChange::Remove { node } => format!("remove {node}"),
             MetaChange::Bootstrap { .. } => "found".into(),
@@ -245,7 +295,11 @@ fn a_view_joins_the_domain_of_its_table_and_commits_with_its_status() {
     assert_eq!(rig.applied(), ["build d1 a1 [2 new]"]);
     assert_eq!(rig.built(BuildTarget::Job(2)), ["inject d1 a1 e1 Plain [1, 2] attach 1"]);
     assert_eq!(rig.collected(d, a, 0, &[]), [""; 0]);
-    assert_eq!(rig.after_ms(1), ["inject d1 a1 e2 Plain [1, 2]"], "a backfill is driven by quick barriers");
+    assert_eq!(
+        rig.after_ms(1),
+        ["inject d1 a1 e2 Plain [1, 2]"],
+        "a backfill is driven by quick barriers"
+    );
     assert_eq!(rig.collected(d, a, 0, &[2]), ["inject d1 a1 e3 Checkpoint [1, 2]"]);
     assert_eq!(rig.collected(d, a, 0, &[2]), [""; 0]);
     assert_eq!(rig.uploaded(d, a, 3), ["propose commit d1 e3 ready 2"]);
@@ -261,7 +315,10 @@ fn a_view_over_two_domains_drains_and_merges_them_and_a_drop_splits_them() {
     let (u, du, au) = rig.table("u");
     rig.settle(du, au);
     rig.epochs.clear();
-    assert_eq!(rig.step(MetaRequest::RequestCheckpoint { job: JobId(t) }.with_ticket(0)), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(
+        rig.step(MetaRequest::RequestCheckpoint { job: JobId(t) }.with_ticket(0)),
+        ["inject d1 a1 e1 Checkpoint [1]"]
+    );
     rig.create(1, "v", &[t, u]);
     assert_eq!(rig.applied(), [""; 0], "one domain has a barrier on its way");
     assert_eq!(rig.collected(dt, at, 0, &[]), [""; 0]);
@@ -274,7 +331,10 @@ fn a_view_over_two_domains_drains_and_merges_them_and_a_drop_splits_them() {
     rig.applied();
     // A failure of a shard that was built in the other attempt counts for the merged domain.
     assert!(rig.coordinator.domains[&DomainId(dt)].attempts.contains(&full(au)));
-    assert_eq!(rig.step(MetaRequest::Drop { ids: vec![ObjectId(3)] }.with_ticket(2)), ["propose drop [3]"]);
+    assert_eq!(
+        rig.step(MetaRequest::Drop { ids: vec![ObjectId(3)] }.with_ticket(2)),
+        ["propose drop [3]"]
+    );
     assert_eq!(rig.applied(), ["inject d1 a1 e4 Plain [1, 2, 3] drop 3"]);
     assert_eq!(rig.collected(dt, at, 0, &[]), ["reply 2 Done"]);
     assert_eq!(rig.coordinator.domains.len(), 2);
@@ -287,14 +347,24 @@ fn one_requested_checkpoint_is_in_flight_and_the_rest_join_the_next() {
     rig.settle(d, a);
     rig.epochs.clear();
     let job = JobId(t);
-    assert_eq!(rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0)), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(
+        rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0)),
+        ["inject d1 a1 e1 Checkpoint [1]"]
+    );
     assert_eq!(rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0)), [""; 0]);
     assert_eq!(rig.collected(d, a, 3, &[]), [""; 0]);
     assert_eq!(rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0)), [""; 0]);
     let epoch = rig.epochs[0];
     assert_eq!(rig.wait(7, job, epoch), [""; 0]);
     assert_eq!(rig.uploaded(d, a, 1), ["propose commit d1 e1"]);
-    assert_eq!(rig.applied(), ["inject d1 a1 e2 Checkpoint [1]", "reply 7 Done"].map(String::from).into_iter().rev().collect::<Vec<_>>());
+    assert_eq!(
+        rig.applied(),
+        ["inject d1 a1 e2 Checkpoint [1]", "reply 7 Done"]
+            .map(String::from)
+            .into_iter()
+            .rev()
+            .collect::<Vec<_>>()
+    );
     assert_eq!(rig.wait(8, job, epoch), ["reply 8 Done"]);
 }
 
@@ -328,7 +398,10 @@ fn a_statement_gets_a_checkpoint_at_once() {
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
-    assert_eq!(rig.said(ExecutorEvent::Wake { job: JobId(t), after: None }), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(
+        rig.said(ExecutorEvent::Wake { job: JobId(t), after: None }),
+        ["inject d1 a1 e1 Checkpoint [1]"]
+    );
 }
 
 #[test]
@@ -340,7 +413,10 @@ fn rows_that_a_checkpoint_closes_ask_for_no_second_one() {
         rig.epochs.clear();
         rig.said(ExecutorEvent::Wake { job: JobId(t), after: None });
         let epoch = rig.epochs[0];
-        rig.said(ExecutorEvent::Wake { job: JobId(t), after: Some(if is_before { Epoch::ZERO } else { epoch }) });
+        rig.said(ExecutorEvent::Wake {
+            job: JobId(t),
+            after: Some(if is_before { Epoch::ZERO } else { epoch }),
+        });
         assert_eq!(rig.coordinator.domains[&DomainId(d)].requested, !is_before);
     }
 }
@@ -358,7 +434,14 @@ fn commits_of_several_domains_share_a_command() {
     let both = [(dt, at, 0), (du, au, 1)];
     for (d, a, e) in both {
         let epoch = rig.epochs[e];
-        rig.said(ExecutorEvent::Collected { domain: DomainId(d), attempt: full(a), epoch, backfilled: vec![], rows: 0, awake: Vec::new() });
+        rig.said(ExecutorEvent::Collected {
+            domain: DomainId(d),
+            attempt: full(a),
+            epoch,
+            backfilled: vec![],
+            rows: 0,
+            awake: Vec::new(),
+        });
     }
     // The first goes at once, since somebody waits; what comes while it is in flight is packed.
     assert_eq!(rig.uploaded(dt, at, 1), ["propose commit d1 e1"]);

@@ -6,8 +6,13 @@ use super::*;
 fn shared_graph() -> CoordinatorFixture {
     let mut changes = vec![MetaChange::EnableCodec(eddyline_protocol::codec::VERSION)];
     for (job, reads) in (1..).zip([&[][..], &[], &[ObjectId(1), ObjectId(2)], &[ObjectId(2)]]) {
-        changes.push(MetaChange::CreateRelation(Box::new(NewRelation::new(relation(&format!("r{job}"), reads), Some(graph(reads)), 1))));
-        changes.push(MetaChange::SetJobStatus { jobs: vec![JobId(job)], status: JobStatus::Running });
+        changes.push(MetaChange::CreateRelation(Box::new(NewRelation::new(
+            relation(&format!("r{job}"), reads),
+            Some(graph(reads)),
+            1,
+        ))));
+        changes
+            .push(MetaChange::SetJobStatus { jobs: vec![JobId(job)], status: JobStatus::Running });
     }
     let mut state = MetaState { leads: LEAD, ..MetaState::default() };
     state.apply(&MetaCommand { term: TERM, changes }, TERM);
@@ -16,7 +21,11 @@ fn shared_graph() -> CoordinatorFixture {
     rig.collected(1, 1, 0, &[]);
     rig.settle(1, 1);
     rig.epochs.clear();
-    assert_eq!(write(&mut rig, 1, true), ["inject d1 a1 e1 Checkpoint [1, 2, 3, 4]"], "all have passed a barrier since their start");
+    assert_eq!(
+        write(&mut rig, 1, true),
+        ["inject d1 a1 e1 Checkpoint [1, 2, 3, 4]"],
+        "all have passed a barrier since their start"
+    );
     commit(&mut rig, 1);
     rig
 }
@@ -36,7 +45,10 @@ fn a_commit_names_only_the_written_table_and_its_readers() {
     let mut rig = shared_graph();
     assert_eq!(write(&mut rig, 1, true), ["inject d1 a1 e2 Checkpoint [1, 3]"]);
     commit(&mut rig, 2);
-    let is_committed = |job| rig.state.version.committed[&rig.state.catalog.jobs[&JobId(job)].graph.tables[0].id] == rig.epochs[1];
+    let is_committed = |job| {
+        rig.state.version.committed[&rig.state.catalog.jobs[&JobId(job)].graph.tables[0].id]
+            == rig.epochs[1]
+    };
     assert_eq!([1, 2, 3, 4].map(is_committed), [true, false, true, false]);
 }
 
@@ -64,6 +76,9 @@ fn a_checkpoint_waits_briefly_for_the_writers_of_the_last_one() {
         rig.after_ms(1);
         commit(&mut rig, 2);
         assert_eq!(rig.coordinator.next_deadline_us(), Some(rig.now.mono_us + 2_000));
-        assert_eq!(if comes_back { write(&mut rig, 1, true) } else { rig.after_ms(2) }, ["inject d1 a1 e3 Checkpoint [1, 3]"]);
+        assert_eq!(
+            if comes_back { write(&mut rig, 1, true) } else { rig.after_ms(2) },
+            ["inject d1 a1 e3 Checkpoint [1, 3]"]
+        );
     }
 }

@@ -18,7 +18,8 @@ use eddyline_protocol::control::{BuildRequest, ExecutorEvent};
 use eddyline_protocol::{Barrier, Frontiers, JobStatus};
 use eddyline_raft_meta::command::{ChangeOutcome, MetaChange, MetaCommand, RejectionCode};
 use eddyline_raft_meta::coordinator::{
-    BarrierCoordinator, BuildTarget, ClockReading, CoordinatorConfig, CoordinatorEffect, CoordinatorEvent, ReplyTicket,
+    BarrierCoordinator, BuildTarget, ClockReading, CoordinatorConfig, CoordinatorEffect,
+    CoordinatorEvent, ReplyTicket,
 };
 use eddyline_raft_meta::request::MetaRequest;
 use eddyline_raft_meta::state::MetaState;
@@ -125,7 +126,8 @@ struct MetaSimulation {
 
 /// Short intervals bring several checkpoints in flight, and uploads that end while an earlier commit is on its way.
 fn config(seed: u64) -> CoordinatorConfig {
-    let (barrier_interval_ms, checkpoint_interval_ms) = [(100, 1000), (5, 10), (20, 20)][seed as usize % 3];
+    let (barrier_interval_ms, checkpoint_interval_ms) =
+        [(100, 1000), (5, 10), (20, 20)][seed as usize % 3];
     CoordinatorConfig {
         max_failures: 3,
         barrier_timeout_ms: 5_000,
@@ -141,7 +143,13 @@ impl MetaSimulation {
         let mut state = MetaState::default();
         // The others are in a rolling upgrade, where every barrier includes all jobs of its domain.
         if !seed.is_multiple_of(5) {
-            state.apply(&MetaCommand { term: 3, changes: vec![MetaChange::EnableCodec(eddyline_protocol::codec::VERSION)] }, 3);
+            state.apply(
+                &MetaCommand {
+                    term: 3,
+                    changes: vec![MetaChange::EnableCodec(eddyline_protocol::codec::VERSION)],
+                },
+                3,
+            );
         }
         let now = ClockReading { mono_us: 0, unix_ms: 1_000_000 };
         let mut rng = eddyline_env::random::seeded(seed);
@@ -189,7 +197,10 @@ impl MetaSimulation {
     }
 
     fn now(&self) -> ClockReading {
-        ClockReading { mono_us: self.now_us, unix_ms: (self.skew_ms + self.now_us as i64 / 1000).max(1) as u64 }
+        ClockReading {
+            mono_us: self.now_us,
+            unix_ms: (self.skew_ms + self.now_us as i64 / 1000).max(1) as u64,
+        }
     }
 
     fn count(&mut self, what: &'static str) {
@@ -223,13 +234,16 @@ impl MetaSimulation {
         match effect {
             CoordinatorEffect::CancelJobs { .. } => {}
             CoordinatorEffect::Build { node, target, build } => self.build(node, target, build),
-            CoordinatorEffect::Inject { node, attempt, jobs, barrier } => self.inject(node, attempt, jobs, barrier),
+            CoordinatorEffect::Inject { node, attempt, jobs, barrier } => {
+                self.inject(node, attempt, jobs, barrier)
+            }
             CoordinatorEffect::Reset { node, target, jobs } => {
                 self.later(100, 30_000, ScheduledEvent::Reset { node, target, jobs });
             }
             CoordinatorEffect::Propose { changes } => {
                 let is_own = |d: &ScheduledEvent| {
-                    matches!(d, ScheduledEvent::Apply { term, .. } if *term == self.term) || matches!(d, ScheduledEvent::Proposed { .. })
+                    matches!(d, ScheduledEvent::Apply { term, .. } if *term == self.term)
+                        || matches!(d, ScheduledEvent::Proposed { .. })
                 };
                 assert!(!self.queue.values().any(is_own), "two commands in flight");
                 self.later(500, 8_000, ScheduledEvent::Apply { term: self.term, changes });
@@ -241,20 +255,32 @@ impl MetaSimulation {
     }
 
     fn durable(&self, job: JobId) -> Epoch {
-        let tables = self.state.catalog.jobs.get(&job).map(|j| j.graph.tables.clone()).unwrap_or_default();
-        tables.iter().filter_map(|t| self.state.version.committed.get(&t.id)).max().copied().unwrap_or(Epoch::ZERO)
+        let tables =
+            self.state.catalog.jobs.get(&job).map(|j| j.graph.tables.clone()).unwrap_or_default();
+        tables
+            .iter()
+            .filter_map(|t| self.state.version.committed.get(&t.id))
+            .max()
+            .copied()
+            .unwrap_or(Epoch::ZERO)
     }
 
     fn publish(&mut self, frontiers: &Frontiers) {
         for (job, new) in &frontiers.jobs {
             assert!(new.collected >= new.committed, "job {job}: {new:?}");
             if self.state.catalog.jobs.contains_key(job) {
-                assert!(new.committed <= self.durable(*job), "job {job} claims more than is durable");
+                assert!(
+                    new.committed <= self.durable(*job),
+                    "job {job} claims more than is durable"
+                );
             }
             if let Some(old) = self.frontiers.jobs.get(job) {
                 assert!(new.committed >= old.committed, "job {job}: committed went back");
                 assert!(new.generation >= old.generation);
-                assert!(new.collected >= old.collected || new.generation > old.generation, "job {job}: {old:?} -> {new:?}");
+                assert!(
+                    new.collected >= old.collected || new.generation > old.generation,
+                    "job {job}: {old:?} -> {new:?}"
+                );
             }
         }
         self.frontiers = frontiers.clone();
@@ -279,10 +305,13 @@ impl MetaSimulation {
         let outcomes = self.state.apply(&MetaCommand { term, changes: changes.clone() }, self.term);
         if term != self.term {
             self.count("deposed commands");
-            let is_refused =
-                |o: &ChangeOutcome| matches!(o, ChangeOutcome::Rejected(rejection) if rejection.code == RejectionCode::Deposed);
+            let is_refused = |o: &ChangeOutcome| matches!(o, ChangeOutcome::Rejected(rejection) if rejection.code == RejectionCode::Deposed);
             assert!(outcomes.iter().all(is_refused), "a deposed leader has changed something");
-            assert!(self.state.catalog == before.catalog && self.state.version == before.version && self.state.reserved == before.reserved);
+            assert!(
+                self.state.catalog == before.catalog
+                    && self.state.version == before.version
+                    && self.state.reserved == before.reserved
+            );
             return;
         }
         self.last_command = Some(changes.clone());
@@ -290,9 +319,17 @@ impl MetaSimulation {
             if let MetaChange::CommitEpoch(commit) = change {
                 self.count("commits");
                 for (job, _) in &commit.generations {
-                    assert!(self.broken.get(job).is_none_or(|since| commit.epoch < *since) || !self.state.catalog.jobs.contains_key(job));
+                    assert!(
+                        self.broken.get(job).is_none_or(|since| commit.epoch < *since)
+                            || !self.state.catalog.jobs.contains_key(job)
+                    );
                 }
-                assert_eq!(*outcome, ChangeOutcome::Done, "commit of epoch {} refused", commit.epoch);
+                assert_eq!(
+                    *outcome,
+                    ChangeOutcome::Done,
+                    "commit of epoch {} refused",
+                    commit.epoch
+                );
                 assert!(
                     !self.not_uploaded.contains_key(&commit.epoch),
                     "epoch {} is committed without the files of all nodes",
@@ -301,8 +338,17 @@ impl MetaSimulation {
             }
         }
         for job in before.catalog.jobs.keys() {
-            let old = before.catalog.jobs[job].graph.tables.iter().filter_map(|t| before.version.committed.get(&t.id)).max().copied();
-            assert!(!self.state.catalog.jobs.contains_key(job) || self.durable(*job) >= old.unwrap_or_default());
+            let old = before.catalog.jobs[job]
+                .graph
+                .tables
+                .iter()
+                .filter_map(|t| before.version.committed.get(&t.id))
+                .max()
+                .copied();
+            assert!(
+                !self.state.catalog.jobs.contains_key(job)
+                    || self.durable(*job) >= old.unwrap_or_default()
+            );
         }
         self.later(100, 3_000, ScheduledEvent::Proposed { outcomes });
     }
@@ -325,7 +371,8 @@ impl MetaSimulation {
             self.later(1, 500_000, ScheduledEvent::Apply { term: self.term, changes });
         }
         let is_on_its_way = |due: &ScheduledEvent| matches!(due, ScheduledEvent::Apply { term, .. } if *term == self.term);
-        let commands: Vec<(u64, u64)> = self.queue.iter().filter(|(_, due)| is_on_its_way(due)).map(|(key, _)| *key).collect();
+        let commands: Vec<(u64, u64)> =
+            self.queue.iter().filter(|(_, due)| is_on_its_way(due)).map(|(key, _)| *key).collect();
         for key in commands {
             if self.rng.random_bool(0.5)
                 && let Some(ScheduledEvent::Apply { term, changes }) = self.queue.remove(&key)
@@ -349,15 +396,21 @@ impl MetaSimulation {
         self.frontiers = Frontiers::default();
         let bytes = self.state.encode().unwrap();
         self.state = MetaState::decode(&bytes).unwrap();
-        self.state.apply(&MetaCommand { term: self.term, changes: vec![MetaChange::Lead { node: NodeId(1) }] }, self.term);
-        self.coordinator = BarrierCoordinator::new(config(self.seed), self.term, &self.state, self.now());
+        self.state.apply(
+            &MetaCommand { term: self.term, changes: vec![MetaChange::Lead { node: NodeId(1) }] },
+            self.term,
+        );
+        self.coordinator =
+            BarrierCoordinator::new(config(self.seed), self.term, &self.state, self.now());
         self.step(CoordinatorEvent::Tick);
         self.call_nodes();
         let waiting: Vec<_> = self.asks.keys().copied().collect();
         for ticket in waiting {
             if let Some(SimRequest::Wait(job, generation, epoch)) = self.asks.get(&ticket) {
                 let (job, generation, epoch) = (*job, *generation, *epoch);
-                self.step(MetaRequest::WaitCommitted { job, generation, epoch }.with_ticket(ticket));
+                self.step(
+                    MetaRequest::WaitCommitted { job, generation, epoch }.with_ticket(ticket),
+                );
             }
         }
     }
@@ -372,7 +425,12 @@ impl MetaSimulation {
             let queued = self.queue.first_key_value().map(|((at, _), _)| *at);
             let deadline = self.coordinator.next_deadline_us();
             let action = self.chaos.then_some(next_action);
-            let at = [queued, deadline, action, Some(end)].into_iter().flatten().min().unwrap_or(end).max(self.now_us);
+            let at = [queued, deadline, action, Some(end)]
+                .into_iter()
+                .flatten()
+                .min()
+                .unwrap_or(end)
+                .max(self.now_us);
             standing = if at == self.now_us { standing + 1 } else { 0 };
             assert!(standing < 1000, "the coordinator asks for the same moment again and again");
             self.now_us = at;
@@ -397,23 +455,36 @@ impl MetaSimulation {
         let ticket = self.ask(SimRequest::Other);
         self.step(MetaRequest::Flush.with_ticket(ticket));
         self.run(5_000_000);
-        let open: Vec<_> = self.asks.iter().filter(|(_, a)| !matches!(a, SimRequest::Wait(..))).collect();
-        assert!(open.is_empty(), "statements without an answer: {open:?}, {:?}", self.coordinator.domains());
+        let open: Vec<_> =
+            self.asks.iter().filter(|(_, a)| !matches!(a, SimRequest::Wait(..))).collect();
+        assert!(
+            open.is_empty(),
+            "statements without an answer: {open:?}, {:?}",
+            self.coordinator.domains()
+        );
         // A wait for an epoch that the job never got may stand; none was asked for.
         assert!(self.asks.is_empty(), "waits without an answer: {:?}", self.asks);
         for id in self.acknowledged.iter().filter(|id| !self.dropping.contains_key(id)) {
             let status = self.state.catalog.jobs.get(&(*id).into()).map(|j| j.status.clone());
-            assert!(matches!(status, Some(JobStatus::Running | JobStatus::Quarantined { .. })), "acknowledged {id} is {status:?}");
+            assert!(
+                matches!(status, Some(JobStatus::Running | JobStatus::Quarantined { .. })),
+                "acknowledged {id} is {status:?}"
+            );
         }
         let running = self.running_jobs();
         for job in self.state.catalog.jobs.values() {
             match &job.status {
                 JobStatus::Creating => panic!("job {} is still being created", job.id),
-                JobStatus::Running => assert!(running.contains(&job.id), "job {} does not run", job.id),
+                JobStatus::Running => {
+                    assert!(running.contains(&job.id), "job {} does not run", job.id)
+                }
                 JobStatus::Quarantined { .. } => assert!(!running.contains(&job.id)),
             }
         }
-        assert_eq!(running.len(), self.state.catalog.jobs.values().filter(|j| j.status == JobStatus::Running).count());
+        assert_eq!(
+            running.len(),
+            self.state.catalog.jobs.values().filter(|j| j.status == JobStatus::Running).count()
+        );
         let ticket = self.ask(SimRequest::Other);
         self.step(MetaRequest::Shutdown.with_ticket(ticket));
         self.run(5_000_000);
@@ -437,12 +508,12 @@ fn random_histories_keep_the_invariants() {
     }
     let mut total: BTreeMap<&str, u64> = BTreeMap::new();
     let default_count = if cfg!(debug_assertions) { 100 } else { 1_000 };
-    let seeds: u64 = std::env::var("EDDYLINE_SEEDS")
-        .ok()
-        .and_then(|s| s.parse().ok())
-        .unwrap_or(if std::env::var_os("EDDYLINE_NIGHTLY").is_some() { 10_000 } else { default_count });
+    let seeds: u64 = std::env::var("EDDYLINE_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(
+        if std::env::var_os("EDDYLINE_NIGHTLY").is_some() { 10_000 } else { default_count },
+    );
     for seed in 0..seeds {
-        let counts = std::panic::catch_unwind(|| run_seed(seed)).unwrap_or_else(|_| panic!("seed {seed} fails: EDDYLINE_SEED={seed}"));
+        let counts = std::panic::catch_unwind(|| run_seed(seed))
+            .unwrap_or_else(|_| panic!("seed {seed} fails: EDDYLINE_SEED={seed}"));
         for (what, n) in counts {
             *total.entry(what).or_default() += n;
         }

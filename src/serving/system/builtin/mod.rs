@@ -43,14 +43,25 @@ const EXPORTS: &[(&str, &str)] = exports!(
 
 /// The built-in rows of a table, if it has any.
 pub(super) fn rows(table: &str) -> Option<&'static RecordBatch> {
-    static PARSED: [OnceLock<RecordBatch>; EXPORTS.len()] = [const { OnceLock::new() }; EXPORTS.len()];
+    static PARSED: [OnceLock<RecordBatch>; EXPORTS.len()] =
+        [const { OnceLock::new() }; EXPORTS.len()];
     let index = EXPORTS.iter().position(|(name, _)| *name == table)?;
-    Some(PARSED[index].get_or_init(|| parse(table, EXPORTS[index].1).expect("a unit test parses every export")))
+    Some(
+        PARSED[index].get_or_init(|| {
+            parse(table, EXPORTS[index].1).expect("a unit test parses every export")
+        }),
+    )
 }
 
 fn keyword_columns() -> SchemaRef {
     use DataType::{Boolean, Utf8};
-    schema(&[("word", Utf8), ("catcode", Utf8), ("barelabel", Boolean), ("catdesc", Utf8), ("baredesc", Utf8)])
+    schema(&[
+        ("word", Utf8),
+        ("catcode", Utf8),
+        ("barelabel", Boolean),
+        ("catdesc", Utf8),
+        ("baredesc", Utf8),
+    ])
 }
 
 /// A column without NULLs becomes NOT NULL, so that rows of user objects get its type's zero where they set nothing.
@@ -71,7 +82,10 @@ fn parse(table: &str, export: &str) -> Result<RecordBatch, ArrowError> {
     RecordBatch::try_from_iter(columns)
 }
 
-fn column<'a>(values: impl Iterator<Item = Option<&'a str>>, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+fn column<'a>(
+    values: impl Iterator<Item = Option<&'a str>>,
+    data_type: &DataType,
+) -> Result<ArrayRef, ArrowError> {
     let options = CastOptions { safe: false, ..CastOptions::default() };
     if !matches!(data_type, DataType::List(_)) {
         return cast_with_options(&values.collect::<StringArray>(), data_type, &options);
@@ -85,8 +99,13 @@ fn column<'a>(values: impl Iterator<Item = Option<&'a str>>, data_type: &DataTyp
 struct KeywordsFunction;
 
 impl TableFunctionImpl for KeywordsFunction {
-    fn call_with_args(&self, _: TableFunctionArgs) -> datafusion::error::Result<Arc<dyn TableProvider>> {
-        Ok(LazyTable::extending(rows(KEYWORDS).expect("the keywords are exported").clone(), |_| Ok(())))
+    fn call_with_args(
+        &self,
+        _: TableFunctionArgs,
+    ) -> datafusion::error::Result<Arc<dyn TableProvider>> {
+        Ok(LazyTable::extending(rows(KEYWORDS).expect("the keywords are exported").clone(), |_| {
+            Ok(())
+        }))
     }
 }
 
@@ -103,7 +122,15 @@ mod tests {
         for (name, export) in EXPORTS {
             let rows = rows(name).unwrap();
             assert_eq!(rows.num_rows(), export.lines().count() - 1, "{name}");
-            assert!(export.lines().next().unwrap().split('\t').all(|column| rows.column_by_name(column).is_some()), "{name}");
+            assert!(
+                export
+                    .lines()
+                    .next()
+                    .unwrap()
+                    .split('\t')
+                    .all(|column| rows.column_by_name(column).is_some()),
+                "{name}"
+            );
         }
     }
 }

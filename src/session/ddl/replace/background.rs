@@ -32,16 +32,29 @@ pub(crate) fn is_requested(session: &Session, replace: &ReplaceRelations) -> boo
     session.variables.is_on("background_ddl")
         && catalog.codec >= ONLINE_CHANGES
         && matches!(replace.successor, ReplacementDefinition::Statement(_))
-        && catalog.relations.get(&replace.relations[0]).is_some_and(|old| old.kind == RelationKind::MaterializedView)
+        && catalog
+            .relations
+            .get(&replace.relations[0])
+            .is_some_and(|old| old.kind == RelationKind::MaterializedView)
 }
 
 /// Refuses to drop relations, or columns of one, that a replacement in the background reads. Statements do not see it as a dependent.
 pub(crate) fn check_unread(session: &Session, relations: &[ObjectId]) -> Result<()> {
     let catalog = session.frontend.catalog();
-    for (new, _) in catalog.pending_replacements().filter(|(new, of)| catalog.is_background(new.id) && !relations.contains(&of.old)) {
-        if let Some(input) = new.depends_on.iter().find(|id| relations.contains(id)).and_then(|id| catalog.relations.get(id)) {
-            let message = format!("job {} reads \"{}\" to replace \"{}\"", new.id, input.name, new.name);
-            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Use WAIT or CANCEL JOBS first."));
+    for (new, _) in catalog
+        .pending_replacements()
+        .filter(|(new, of)| catalog.is_background(new.id) && !relations.contains(&of.old))
+    {
+        if let Some(input) = new
+            .depends_on
+            .iter()
+            .find(|id| relations.contains(id))
+            .and_then(|id| catalog.relations.get(id))
+        {
+            let message =
+                format!("job {} reads \"{}\" to replace \"{}\"", new.id, input.name, new.name);
+            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+                .with_hint("Use WAIT or CANCEL JOBS first."));
         }
     }
     Ok(())
@@ -51,17 +64,33 @@ impl DdlRun<'_> {
     pub(super) async fn replace_in_background(&mut self, replace: &ReplaceRelations) -> Result<()> {
         let old = self.relation(replace.relations[0])?;
         let frontend = self.session.frontend.clone();
-        if let Some((other, _)) = frontend.catalog().pending_replacements().find(|(_, pending)| pending.old == old.id) {
-            return Err(Error::user(SqlState("55006"), format!("job {} is already replacing \"{}\"", other.id, old.name))
-                .with_hint("Use WAIT or CANCEL JOBS first."));
+        if let Some((other, _)) =
+            frontend.catalog().pending_replacements().find(|(_, pending)| pending.old == old.id)
+        {
+            return Err(Error::user(
+                SqlState("55006"),
+                format!("job {} is already replacing \"{}\"", other.id, old.name),
+            )
+            .with_hint("Use WAIT or CANCEL JOBS first."));
         }
-        let successor =
-            self.bind_successor(&ReplacementCatalogs::new(self.session.catalog(), replace, true), &old, Some(&replace.successor))?;
-        let replaces = Some(PendingReplacement { old: old.id, allows_loss: self.session.variables.is_on("allow_state_loss") });
+        let successor = self.bind_successor(
+            &ReplacementCatalogs::new(self.session.catalog(), replace, true),
+            &old,
+            Some(&replace.successor),
+        )?;
+        let replaces = Some(PendingReplacement {
+            old: old.id,
+            allows_loss: self.session.variables.is_on("allow_state_loss"),
+        });
         let transaction = random::next_u64();
         let mut new = create::new_relation(self.session, &successor)?;
         new.options.is_background = true;
-        new.staging = Some(StagingOwner { node: frontend.node(), transaction, secrets: Default::default(), replaces });
+        new.staging = Some(StagingOwner {
+            node: frontend.node(),
+            transaction,
+            secrets: Default::default(),
+            replaces,
+        });
         // Until a task has taken over, the statement's end discards it.
         self.session.transaction.staging = Some(transaction);
         let id = frontend.coordinator().create(random::next_u64(), new).await?;
@@ -76,9 +105,9 @@ impl Frontend {
     /// Continues this node's replacements after its start.
     pub(crate) fn resume_replacements(&self) {
         let catalog = self.catalog();
-        for (new, _) in
-            catalog.pending_replacements().filter(|(new, _)| catalog.is_background(new.id) && catalog.staged[&new.id].node == self.node())
-        {
+        for (new, _) in catalog.pending_replacements().filter(|(new, _)| {
+            catalog.is_background(new.id) && catalog.staged[&new.id].node == self.node()
+        }) {
             spawn::task("replacement in the background", finish(self.clone(), new.id));
         }
     }
@@ -87,19 +116,41 @@ impl Frontend {
 /// Boxed, because it runs DDL itself.
 fn finish(frontend: Frontend, id: ObjectId) -> futures::future::BoxFuture<'static, ()> {
     Box::pin(async move {
-        let pending =
-            || frontend.catalog().pending_replacements().find(|(new, _)| new.id == id).map(|(new, pending)| (new.clone(), pending));
-        let Some(transaction) = frontend.catalog().staged.get(&id).map(|staging| staging.transaction) else { return };
+        let pending = || {
+            frontend
+                .catalog()
+                .pending_replacements()
+                .find(|(new, _)| new.id == id)
+                .map(|(new, pending)| (new.clone(), pending))
+        };
+        let Some(transaction) =
+            frontend.catalog().staged.get(&id).map(|staging| staging.transaction)
+        else {
+            return;
+        };
         for attempt in 1.. {
             let Some((new, replacement)) = pending() else { break };
-            let Some(error) = swap_in(&frontend, &new, replacement).await.err().filter(|_| pending().is_some()) else { break };
+            let Some(error) =
+                swap_in(&frontend, &new, replacement).await.err().filter(|_| pending().is_some())
+            else {
+                break;
+            };
             if error.sqlstate() == SqlState::ADMIN_SHUTDOWN {
                 return;
             }
             if error.kind() == ErrorKind::User || attempt >= ATTEMPTS {
-                let failed = CatalogChange::SetFailedJob(id, Arc::new(FailedJob::new(&new, &error)));
-                let discard = CatalogChange::Discard { node: frontend.node(), transaction: Some(transaction) };
-                if frontend.coordinator().change_catalog(CatalogChange::Batch(vec![failed, discard])).await.is_ok() {
+                let failed =
+                    CatalogChange::SetFailedJob(id, Arc::new(FailedJob::new(&new, &error)));
+                let discard = CatalogChange::Discard {
+                    node: frontend.node(),
+                    transaction: Some(transaction),
+                };
+                if frontend
+                    .coordinator()
+                    .change_catalog(CatalogChange::Batch(vec![failed, discard]))
+                    .await
+                    .is_ok()
+                {
                     return;
                 }
             }
@@ -123,7 +174,8 @@ async fn swap_in(frontend: &Frontend, new: &Relation, pending: PendingReplacemen
         result = catch_up::read_backlog(frontend, new.id, &cancel) => result?,
     }
     // The statement's privileges were checked when it began, and dependents are bound with those of their owners.
-    let settings = [("default_transaction_read_only", false), ("allow_state_loss", pending.allows_loss)];
+    let settings =
+        [("default_transaction_read_only", false), ("allow_state_loss", pending.allows_loss)];
     let mut session = frontend.open(SessionOptions {
         protocol: ClientProtocol::Http,
         user: ROOT.into(),
@@ -131,9 +183,16 @@ async fn swap_in(frontend: &Frontend, new: &Relation, pending: PendingReplacemen
         peer: "background".into(),
         settings: settings.map(|(name, value)| (name.to_owned(), value.to_string())).into(),
     })?;
-    let replace =
-        ReplaceRelations { relations: session.catalog().with_dependents([pending.old]), successor: ReplacementDefinition::Staged(new.id) };
-    ddl::run(&mut session, &DdlStatement::new("CREATE MATERIALIZED VIEW", vec![DdlStep::Replace(Box::new(replace))]), &[], &cancel)
-        .await
-        .map(drop)
+    let replace = ReplaceRelations {
+        relations: session.catalog().with_dependents([pending.old]),
+        successor: ReplacementDefinition::Staged(new.id),
+    };
+    ddl::run(
+        &mut session,
+        &DdlStatement::new("CREATE MATERIALIZED VIEW", vec![DdlStep::Replace(Box::new(replace))]),
+        &[],
+        &cancel,
+    )
+    .await
+    .map(drop)
 }

@@ -6,9 +6,15 @@ use eddyline_protocol::catalog::{BoundInput, CatalogChange};
 use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::replacement::InputDifference;
-use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Job, JobStatus, Relation, RelationKind};
-use eddyline_sql::rewire::{InputRewirer, RewireObstacle, StoredInput, has_same_state, is_same_plan};
-use eddyline_sql::statement::{BoundStatement, CreateRelation, DdlStep, NEW_RELATION, ReplaceRelations, ReplacementDefinition};
+use eddyline_protocol::{
+    Catalog, ColumnDef, FragmentGraph, Job, JobStatus, Relation, RelationKind,
+};
+use eddyline_sql::rewire::{
+    InputRewirer, RewireObstacle, StoredInput, has_same_state, is_same_plan,
+};
+use eddyline_sql::statement::{
+    BoundStatement, CreateRelation, DdlStep, NEW_RELATION, ReplaceRelations, ReplacementDefinition,
+};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,17 +53,18 @@ impl ReplacementCatalogs {
             before,
             successors: BTreeMap::new(),
             root: replace.relations[0],
-            rebuilds_indexes: !is_autocommit || matches!(replace.successor, ReplacementDefinition::Table(_, None)),
+            rebuilds_indexes: !is_autocommit
+                || matches!(replace.successor, ReplacementDefinition::Table(_, None)),
             is_rewrite: matches!(replace.successor, ReplacementDefinition::Table(..)),
         }
     }
 
     /// Enters a staged relation in the place of an old one.
     pub fn add_successor(&mut self, stored: &Catalog, old: &Relation, id: ObjectId) -> Result<()> {
-        let new = stored
-            .relations
-            .get(&id)
-            .filter(|new| new.name == old.name && new.depends_on.iter().all(|id| self.after.relations.contains_key(id)));
+        let new = stored.relations.get(&id).filter(|new| {
+            new.name == old.name
+                && new.depends_on.iter().all(|id| self.after.relations.contains_key(id))
+        });
         let new = new.ok_or_else(|| {
             Error::user(
                 SqlState::SERIALIZATION_FAILURE,
@@ -68,7 +75,10 @@ impl ReplacementCatalogs {
         if let Some(privileges) = self.after.grants.remove(&PrivilegeObject::Relation(old.id)) {
             self.after.grants.insert(PrivilegeObject::Relation(id), privileges);
         }
-        self.after.relations.insert(id, Arc::new(Relation { schema_name: old.schema_name.clone(), ..Relation::clone(new) }));
+        self.after.relations.insert(
+            id,
+            Arc::new(Relation { schema_name: old.schema_name.clone(), ..Relation::clone(new) }),
+        );
         self.after.jobs.extend(stored.jobs.get(&id.into()).map(|job| (job.id, job.clone())));
         self.note_successor(old, new);
         Ok(())
@@ -77,7 +87,8 @@ impl ReplacementCatalogs {
     fn note_successor(&mut self, old: &Relation, new: &Relation) {
         let mut loosened = old.clone();
         for (position, column) in loosened.columns.iter_mut().enumerate() {
-            column.nullable |= old.counterpart(position, new).is_some_and(|at| new.columns[at].nullable);
+            column.nullable |=
+                old.counterpart(position, new).is_some_and(|at| new.columns[at].nullable);
         }
         self.loosened.relations.insert(old.id, Arc::new(loosened));
         self.successors.insert(old.id, new.id);
@@ -91,15 +102,23 @@ impl ReplacementCatalogs {
         if old.columns != relation.columns {
             self.note_successor(&old, &relation);
         }
-        let graphs = self.before.jobs.get(&old.id.into()).zip(graph).map(|(job, graph)| [job.graph.clone(), Arc::new(graph)]);
+        let graphs = self
+            .before
+            .jobs
+            .get(&old.id.into())
+            .zip(graph)
+            .map(|(job, graph)| [job.graph.clone(), Arc::new(graph)]);
         let graphs = graphs.filter(|[from, to]| from != to);
-        (graphs.is_some() || *old != relation).then(|| CatalogChange::Rewire { relation: Box::new(relation), graphs })
+        (graphs.is_some() || *old != relation)
+            .then(|| CatalogChange::Rewire { relation: Box::new(relation), graphs })
     }
 
     fn with(&self, kept: &KeptRelation) -> Catalog {
         let mut catalog = self.after.clone();
         catalog.relations.insert(kept.relation.id, Arc::new(kept.relation.clone()));
-        if let Some((job, graph)) = catalog.jobs.get_mut(&kept.relation.id.into()).zip(kept.graph.clone()) {
+        if let Some((job, graph)) =
+            catalog.jobs.get_mut(&kept.relation.id.into()).zip(kept.graph.clone())
+        {
             Arc::make_mut(job).graph = Arc::new(graph);
         }
         catalog
@@ -111,25 +130,46 @@ impl ReplacementCatalogs {
     }
 
     fn pair(&self, id: ObjectId) -> Option<(&Relation, &Relation)> {
-        Some((self.before.relations.get(&id)?, self.after.relations.get(self.successors.get(&id)?)?))
+        Some((
+            self.before.relations.get(&id)?,
+            self.after.relations.get(self.successors.get(&id)?)?,
+        ))
     }
 
     /// What a subscription loses. Its cursors then fail, so no reader gets wrong rows.
     pub fn lost_changes(&self, relation: &Relation) -> Vec<String> {
-        let pair = relation.subscription.as_ref().and_then(|subscription| self.pair(subscription.of));
-        Vec::from_iter(pair.filter(|(old, new)| !old.feed_continues_in(new)).map(|_| "the changes that it has retained".to_owned()))
+        let pair =
+            relation.subscription.as_ref().and_then(|subscription| self.pair(subscription.of));
+        Vec::from_iter(
+            pair.filter(|(old, new)| !old.feed_continues_in(new))
+                .map(|_| "the changes that it has retained".to_owned()),
+        )
     }
 
     /// A dependent's entry with the successors in the place of its inputs.
     pub fn redirected(&self, old: &Relation) -> Relation {
         let input = |input: &BoundInput| {
             let Some((old, new)) = self.pair(input.id) else { return input.clone() };
-            let columns = input.columns.iter().filter_map(|(name, at)| Some((name.clone(), old.counterpart(*at, new)?))).collect();
+            let columns = input
+                .columns
+                .iter()
+                .filter_map(|(name, at)| Some((name.clone(), old.counterpart(*at, new)?)))
+                .collect();
             BoundInput { id: new.id, columns, ..input.clone() }
         };
-        let mut new = Relation { inputs: self.before.inputs_of(old).iter().map(input).collect(), ..old.clone() };
-        let parents = new.index.iter_mut().map(|index| &mut index.table).chain(new.subscription.iter_mut().map(|of| &mut of.of));
-        new.depends_on.iter_mut().chain(parents).for_each(|id| *id = self.successors.get(id).copied().unwrap_or(*id));
+        let mut new = Relation {
+            inputs: self.before.inputs_of(old).iter().map(input).collect(),
+            ..old.clone()
+        };
+        let parents = new
+            .index
+            .iter_mut()
+            .map(|index| &mut index.table)
+            .chain(new.subscription.iter_mut().map(|of| &mut of.of));
+        new.depends_on
+            .iter_mut()
+            .chain(parents)
+            .for_each(|id| *id = self.successors.get(id).copied().unwrap_or(*id));
         new
     }
 
@@ -137,7 +177,12 @@ impl ReplacementCatalogs {
     pub fn rebuild(&self, session: &Session, old: &Relation) -> Result<CreateRelation> {
         // A rewrite of a table changes no definition, so a dependent goes on reading what it reads now.
         // pg_dump relies on that: it adds primary keys before it grants. A function has the privileges of its callers.
-        plan(session, &self.after, &self.redirected(old), !self.is_rewrite && old.function.is_none())
+        plan(
+            session,
+            &self.after,
+            &self.redirected(old),
+            !self.is_rewrite && old.function.is_none(),
+        )
     }
 
     /// The outer error: the dependent can be neither kept nor rebuilt.
@@ -148,16 +193,22 @@ impl ReplacementCatalogs {
             return Ok(Err(RewireObstacle::new("not all nodes are upgraded")));
         }
         if let Some(domain) = self.changed_domain(old) {
-            return Ok(Err(RewireObstacle::new(format!("domain \"{}\" is part of its plan", domain.name))));
+            return Ok(Err(RewireObstacle::new(format!(
+                "domain \"{}\" is part of its plan",
+                domain.name
+            ))));
         }
         if !is_affected {
             return Ok(Ok(KeptRelation { relation: old.clone(), graph: None }));
         }
         if old.target_table() == Some(self.root) {
             let message = format!("cannot rewrite the table: sink {} writes into it", old.name);
-            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop the sink first, then create it again."));
+            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+                .with_hint("Drop the sink first, then create it again."));
         }
-        if old.index.as_ref().is_some_and(|index| index.details.is_unique || self.rebuilds_indexes) && !old.is_retired() {
+        if old.index.as_ref().is_some_and(|index| index.details.is_unique || self.rebuilds_indexes)
+            && !old.is_retired()
+        {
             return Ok(Err(RewireObstacle::new("its rows are needed before the commit")));
         }
         let job = self.before.jobs.get(&old.id.into());
@@ -176,16 +227,27 @@ impl ReplacementCatalogs {
         if visible_columns(&replanned.relation) != visible_columns(old) && job.is_none() {
             return Ok(Err(RewireObstacle::new("its columns change")));
         }
-        let inlined = self.pair(self.root).filter(|(root, _)| root.table.is_none() && old.depends_on.contains(&root.id));
+        let inlined = self
+            .pair(self.root)
+            .filter(|(root, _)| root.table.is_none() && old.depends_on.contains(&root.id));
         if inlined.is_some() {
-            let is_index = |id: &ObjectId| self.after.relations.get(id).is_some_and(|input| input.index.is_some());
+            let is_index = |id: &ObjectId| {
+                self.after.relations.get(id).is_some_and(|input| input.index.is_some())
+            };
             relation.depends_on.retain(is_index);
-            relation.depends_on.extend(replanned.relation.depends_on.iter().filter(|id| !is_index(id)));
+            relation
+                .depends_on
+                .extend(replanned.relation.depends_on.iter().filter(|id| !is_index(id)));
             relation.inputs.clone_from(&replanned.relation.inputs);
         }
         Ok(match (job, inlined) {
-            (None, _) => Ok(KeptRelation { relation: Relation { columns: replanned.relation.columns, ..relation }, graph: None }),
-            (Some(job), Some(sources)) if sources.0.kind == RelationKind::Source => self.over_source(sources, relation, replanned, job),
+            (None, _) => Ok(KeptRelation {
+                relation: Relation { columns: replanned.relation.columns, ..relation },
+                graph: None,
+            }),
+            (Some(job), Some(sources)) if sources.0.kind == RelationKind::Source => {
+                self.over_source(sources, relation, replanned, job)
+            }
             (Some(_), Some((view, _))) if !self.has_same_query(session, old, &replanned) => {
                 let part = if view.function.is_some() { "function" } else { "the query of view" };
                 Err(RewireObstacle::new(format!("{part} \"{}\" is part of its plan", view.name)))
@@ -196,9 +258,18 @@ impl ReplacementCatalogs {
 
     /// A domain or composite type that a job casts to, and whose constraints call the replaced function.
     fn changed_domain(&self, old: &Relation) -> Option<&Arc<Relation>> {
-        self.before.relations.get(&self.root)?.function.as_ref().and(old.query.as_ref()).and(self.before.jobs.get(&old.id.into()))?;
+        self.before
+            .relations
+            .get(&self.root)?
+            .function
+            .as_ref()
+            .and(old.query.as_ref())
+            .and(self.before.jobs.get(&old.id.into()))?;
         let mut inputs = old.depends_on.iter().filter_map(|id| self.before.relations.get(id));
-        inputs.find(|input| input.kind == RelationKind::Type && self.before.with_dependents([self.root]).contains(&input.id))
+        inputs.find(|input| {
+            input.kind == RelationKind::Type
+                && self.before.with_dependents([self.root]).contains(&input.id)
+        })
     }
 
     fn has_same_query(&self, session: &Session, old: &Relation, new: &CreateRelation) -> bool {
@@ -207,31 +278,69 @@ impl ReplacementCatalogs {
     }
 
     /// A reader of a replaced source continues at its offsets, with a plan for the new columns and options.
-    fn over_source(&self, (old, new): (&Relation, &Relation), relation: Relation, replanned: CreateRelation, job: &Job) -> KeepOutcome {
-        let is_same_data = old.spec.as_ref().zip(new.spec.as_ref()).is_some_and(|(old, new)| eddyline_connect::has_same_offsets(old, new));
+    fn over_source(
+        &self,
+        (old, new): (&Relation, &Relation),
+        relation: Relation,
+        replanned: CreateRelation,
+        job: &Job,
+    ) -> KeepOutcome {
+        let is_same_data = old
+            .spec
+            .as_ref()
+            .zip(new.spec.as_ref())
+            .is_some_and(|(old, new)| eddyline_connect::has_same_offsets(old, new));
         if !is_same_data {
             return Err(RewireObstacle::new(format!("source \"{}\" reads other data", old.name)));
         }
-        let differs = |column: &&ColumnDef| new.position_of(&column.name).is_some_and(|at| new.columns[at].generated != column.generated);
+        let differs = |column: &&ColumnDef| {
+            new.position_of(&column.name)
+                .is_some_and(|at| new.columns[at].generated != column.generated)
+        };
         if let Some(column) = old.columns.iter().find(differs) {
-            return Err(RewireObstacle::new(format!("column \"{}\" of \"{}\" is computed differently", column.name, old.name)));
+            return Err(RewireObstacle::new(format!(
+                "column \"{}\" of \"{}\" is computed differently",
+                column.name, old.name
+            )));
         }
-        let event_time = |of: &Relation| of.time.watermark.as_ref().map(|watermark| of.columns[watermark.column].name.clone());
+        let event_time = |of: &Relation| {
+            of.time.watermark.as_ref().map(|watermark| of.columns[watermark.column].name.clone())
+        };
         if event_time(old) != event_time(new) && job.graph.uses_watermarks(&relation) {
-            return Err(RewireObstacle::new(format!("\"{}\" has its watermark on another column", old.name)));
+            return Err(RewireObstacle::new(format!(
+                "\"{}\" has its watermark on another column",
+                old.name
+            )));
         }
         check_running(job)?;
-        let is_same = replanned.relation.schema() == relation.schema() && replanned.relation.time == relation.time;
-        let graph = adopted(replanned.graph, job, &self.after).filter(|graph| is_same && has_same_state(&job.graph, graph));
-        let graph = graph.ok_or_else(|| RewireObstacle::new(format!("its state does not fit the new definition of \"{}\"", old.name)))?;
+        let is_same = replanned.relation.schema() == relation.schema()
+            && replanned.relation.time == relation.time;
+        let graph = adopted(replanned.graph, job, &self.after)
+            .filter(|graph| is_same && has_same_state(&job.graph, graph));
+        let graph = graph.ok_or_else(|| {
+            RewireObstacle::new(format!(
+                "its state does not fit the new definition of \"{}\"",
+                old.name
+            ))
+        })?;
         Ok(KeptRelation { relation, graph: Some(graph) })
     }
 
-    fn rewired(&self, session: &Session, old: &Relation, mut relation: Relation, job: &Job) -> KeepOutcome {
+    fn rewired(
+        &self,
+        session: &Session,
+        old: &Relation,
+        mut relation: Relation,
+        job: &Job,
+    ) -> KeepOutcome {
         check_running(job)?;
         let rewire = |mut graph: FragmentGraph, inputs: &Catalog| {
-            for (from, to) in self.successors.iter().filter(|(from, _)| old.depends_on.contains(from)) {
-                if let Some((from, to)) = StoredInput::of(inputs, *from).zip(StoredInput::of(&self.after, *to)) {
+            for (from, to) in
+                self.successors.iter().filter(|(from, _)| old.depends_on.contains(from))
+            {
+                if let Some((from, to)) =
+                    StoredInput::of(inputs, *from).zip(StoredInput::of(&self.after, *to))
+                {
                     InputRewirer { reader: old, old: from, new: to }.rewire(&mut graph)?;
                 }
             }
@@ -243,10 +352,16 @@ impl ReplacementCatalogs {
                 // The view may be older than the rows that would now change its join order.
                 let plans = [
                     plan(session, &self.loosened, old, false),
-                    plan_with(session, &self.loosened, old, false, |binder| binder.with_written_joins()),
+                    plan_with(session, &self.loosened, old, false, |binder| {
+                        binder.with_written_joins()
+                    }),
                 ];
-                let mut plans = plans.into_iter().flatten().filter_map(|new| Some((adopted(new.graph, job, &self.before)?, new.relation)));
-                let (graph, loosened) = plans.find(|(graph, _)| is_same_plan(graph, &job.graph)).ok_or(obstacle)?;
+                let mut plans = plans
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|new| Some((adopted(new.graph, job, &self.before)?, new.relation)));
+                let (graph, loosened) =
+                    plans.find(|(graph, _)| is_same_plan(graph, &job.graph)).ok_or(obstacle)?;
                 (relation.columns, relation.spec) = (loosened.columns, loosened.spec);
                 rewire(graph, &self.loosened)?
             }
@@ -260,13 +375,19 @@ impl ReplacementCatalogs {
     }
 
     /// A reader that is rebuilt runs until the swap is complete, so it would get NULLs that its state cannot hold.
-    fn check_readers(&self, session: &Session, loosened: &KeptRelation) -> std::result::Result<(), RewireObstacle> {
+    fn check_readers(
+        &self,
+        session: &Session,
+        loosened: &KeptRelation,
+    ) -> std::result::Result<(), RewireObstacle> {
         let mut next = self.clone();
         next.add_kept(loosened.clone());
         for reader in self.before.dependents(loosened.relation.id) {
-            let job = self.before.jobs.get(&reader.id.into()).filter(|job| job.graph.fragments.len() > 1);
+            let job =
+                self.before.jobs.get(&reader.id.into()).filter(|job| job.graph.fragments.len() > 1);
             if job.is_some_and(|job| {
-                next.rewired(session, reader, next.redirected(reader), job).is_err_and(|obstacle| obstacle.is_nullability)
+                next.rewired(session, reader, next.redirected(reader), job)
+                    .is_err_and(|obstacle| obstacle.is_nullability)
             }) {
                 return Err(RewireObstacle {
                     is_nullability: true,
@@ -279,7 +400,11 @@ impl ReplacementCatalogs {
 }
 
 fn check_running(job: &Job) -> std::result::Result<(), RewireObstacle> {
-    if job.status == JobStatus::Running { Ok(()) } else { Err(RewireObstacle::new("it is not running")) }
+    if job.status == JobStatus::Running {
+        Ok(())
+    } else {
+        Err(RewireObstacle::new("it is not running"))
+    }
 }
 
 /// A new plan with the IDs of a running one.
@@ -289,11 +414,21 @@ fn adopted(graph: Option<FragmentGraph>, job: &Job, catalog: &Catalog) -> Option
 }
 
 fn visible_columns(relation: &Relation) -> Vec<ColumnDef> {
-    relation.columns.iter().filter(|column| !column.hidden).map(|column| ColumnDef { nullable: true, ..column.clone() }).collect()
+    relation
+        .columns
+        .iter()
+        .filter(|column| !column.hidden)
+        .map(|column| ColumnDef { nullable: true, ..column.clone() })
+        .collect()
 }
 
 /// Binds and plans a stored definition.
-fn plan(session: &Session, catalog: &Catalog, relation: &Relation, checks_privileges: bool) -> Result<CreateRelation> {
+fn plan(
+    session: &Session,
+    catalog: &Catalog,
+    relation: &Relation,
+    checks_privileges: bool,
+) -> Result<CreateRelation> {
     plan_with(session, catalog, relation, checks_privileges, |binder| binder)
 }
 
@@ -304,14 +439,20 @@ fn plan_with(
     checks_privileges: bool,
     adjust: fn(BindEnvironment<'_>) -> BindEnvironment<'_>,
 ) -> Result<CreateRelation> {
-    let statement = session.parse(&relation.definition)?.into_iter().next().ok_or_else(|| Error::internal("an empty definition"))?;
+    let statement = session
+        .parse(&relation.definition)?
+        .into_iter()
+        .next()
+        .ok_or_else(|| Error::internal("an empty definition"))?;
     let mut catalog = catalog.clone();
     catalog.relations.remove(&relation.id);
     catalog.roles.values_mut().for_each(|role| role.is_ordinary &= checks_privileges);
-    let mut create = created(&adjust(BindEnvironment::for_relation(session, catalog, relation)), &statement)?;
+    let mut create =
+        created(&adjust(BindEnvironment::for_relation(session, catalog, relation)), &statement)?;
     // The text of a sink lacks its credentials, and later ALTERs follow it.
     if let Some((spec, stored)) = create.relation.spec.as_mut().zip(relation.spec.as_ref()) {
-        (spec.options, spec.encode_options) = (stored.options.clone(), stored.encode_options.clone());
+        (spec.options, spec.encode_options) =
+            (stored.options.clone(), stored.encode_options.clone());
         create.relation.definition.clone_from(&relation.definition);
         if let Some(graph) = &mut create.graph {
             graph.configure(NEW_RELATION, spec);
@@ -320,14 +461,18 @@ fn plan_with(
     Ok(create)
 }
 
-pub(super) fn created(binder: &BindEnvironment<'_>, statement: &SessionStatement) -> Result<CreateRelation> {
+pub(super) fn created(
+    binder: &BindEnvironment<'_>,
+    statement: &SessionStatement,
+) -> Result<CreateRelation> {
     let unexpected = || Error::internal("a definition does not create a relation");
     match binder.bind(statement)?.as_ref() {
         BoundStatement::CreateRelation(create) if !create.exists => Ok(create.as_ref().clone()),
         BoundStatement::Ddl(ddl) => match ddl.steps.as_slice() {
-            [DdlStep::Lock(table), DdlStep::CreateIndex(index)] => {
-                eddyline_sql::plan_index(index, binder.catalog().relations.get(table).ok_or_else(unexpected)?)
-            }
+            [DdlStep::Lock(table), DdlStep::CreateIndex(index)] => eddyline_sql::plan_index(
+                index,
+                binder.catalog().relations.get(table).ok_or_else(unexpected)?,
+            ),
             _ => Err(unexpected()),
         },
         _ => Err(unexpected()),
@@ -337,12 +482,21 @@ pub(super) fn created(binder: &BindEnvironment<'_>, statement: &SessionStatement
 pub(super) fn incompatible(reader: &Relation, error: &Error) -> Error {
     if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE {
         let (kind, name) = (reader.kind.name(), &reader.name);
-        let message = format!("{kind} {name} reads the relation, and cannot be rebuilt as its owner {}: {}", reader.owner, error.message());
+        let message = format!(
+            "{kind} {name} reads the relation, and cannot be rebuilt as its owner {}: {}",
+            reader.owner,
+            error.message()
+        );
         return Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message)
             .with_hint("Grant the privilege to that owner, or drop the dependent.");
     }
-    let message =
-        format!("{} {} reads the relation, and is incompatible with its replacement: {}", reader.kind.name(), reader.name, error.message());
-    Error::user(SqlState::DEPENDENT_OBJECTS, message)
-        .with_hint("Drop it first, replace it by a query that fits both, or keep the columns that it reads.")
+    let message = format!(
+        "{} {} reads the relation, and is incompatible with its replacement: {}",
+        reader.kind.name(),
+        reader.name,
+        error.message()
+    );
+    Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint(
+        "Drop it first, replace it by a query that fits both, or keep the columns that it reads.",
+    )
 }

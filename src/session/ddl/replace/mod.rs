@@ -21,7 +21,9 @@ use eddyline_protocol::replacement::PendingReplacement;
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_serving::CancelToken;
 use eddyline_sql::rewire::{RewireObstacle, irrecoverable_state};
-use eddyline_sql::statement::{CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition};
+use eddyline_sql::statement::{
+    CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition,
+};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 
 /// What a replacement does to a relation.
@@ -63,11 +65,17 @@ impl ObjectEffect {
     pub fn notice(&self) -> Option<Notice> {
         let object = format!("{} \"{}\"", self.kind.name(), self.name);
         if !self.lost.is_empty() {
-            let verb = if self.action == ObjectAction::Keep { "loses" } else { "starts anew, without" };
-            return Some(Notice::warning("01000", format!("{object} {verb} {}", self.lost.join(" and "))));
+            let verb =
+                if self.action == ObjectAction::Keep { "loses" } else { "starts anew, without" };
+            return Some(Notice::warning(
+                "01000",
+                format!("{object} {verb} {}", self.lost.join(" and ")),
+            ));
         }
-        let is_noteworthy = self.action == ObjectAction::Rebuild && self.kind == RelationKind::MaterializedView;
-        is_noteworthy.then(|| Notice::notice(format!("{object} is rebuilt, because {}", self.reason)))
+        let is_noteworthy =
+            self.action == ObjectAction::Rebuild && self.kind == RelationKind::MaterializedView;
+        is_noteworthy
+            .then(|| Notice::notice(format!("{object} is rebuilt, because {}", self.reason)))
     }
 }
 
@@ -81,34 +89,63 @@ pub(crate) struct Redefinition {
 /// Refuses the loss of state in relations that the statement does not name.
 fn check_losses(effects: &[ObjectEffect]) -> Result<()> {
     // A subscription's cursors fail, so nobody reads wrong rows.
-    let is_silent =
-        |of: &ObjectEffect| of.action == ObjectAction::Rebuild || of.action == ObjectAction::Keep && of.kind != RelationKind::Subscription;
+    let is_silent = |of: &ObjectEffect| {
+        of.action == ObjectAction::Rebuild
+            || of.action == ObjectAction::Keep && of.kind != RelationKind::Subscription
+    };
     let losers = || effects.iter().filter(|effect| is_silent(effect) && !effect.lost.is_empty());
-    let names: Vec<String> = losers().map(|effect| format!("{} {}", effect.kind.name(), effect.name)).collect();
+    let names: Vec<String> =
+        losers().map(|effect| format!("{} {}", effect.kind.name(), effect.name)).collect();
     if names.is_empty() {
         return Ok(());
     }
     let line = |of: &ObjectEffect| match of.action {
         ObjectAction::Keep => format!("{} would lose {}.", of.name, of.lost.join(" and ")),
-        _ => format!("{} must be rebuilt because {}, and would lose {}.", of.name, of.reason, of.lost.join(" and ")),
+        _ => format!(
+            "{} must be rebuilt because {}, and would lose {}.",
+            of.name,
+            of.reason,
+            of.lost.join(" and ")
+        ),
     };
-    Err(Error::user(SqlState::DEPENDENT_OBJECTS, format!("the change would lose state of {}", names.join(", ")))
-        .with_detail(losers().map(line).collect::<Vec<_>>().join("\n"))
-        .with_hint("Keep what they read unchanged, or SET allow_state_loss = on."))
+    Err(Error::user(
+        SqlState::DEPENDENT_OBJECTS,
+        format!("the change would lose state of {}", names.join(", ")),
+    )
+    .with_detail(losers().map(line).collect::<Vec<_>>().join("\n"))
+    .with_hint("Keep what they read unchanged, or SET allow_state_loss = on."))
 }
 
 /// Rebuilds relations of the session's database from their definitions.
-pub(crate) async fn rebuild(session: &mut Session, relations: Vec<ObjectId>, cancel: &CancelToken) -> Result<StatementOutcome> {
-    let step = DdlStep::Replace(Box::new(ReplaceRelations { relations, successor: ReplacementDefinition::Same }));
+pub(crate) async fn rebuild(
+    session: &mut Session,
+    relations: Vec<ObjectId>,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    let step = DdlStep::Replace(Box::new(ReplaceRelations {
+        relations,
+        successor: ReplacementDefinition::Same,
+    }));
     super::run(session, &DdlStatement::new("RECOVER", vec![step]), &[], cancel).await
 }
 
 /// CREATE OR REPLACE VIEW by the view's owner, which may also remove and retype columns.
-pub(crate) async fn redefine_view(session: &mut Session, name: &str, sql: &str, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn redefine_view(
+    session: &mut Session,
+    name: &str,
+    sql: &str,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     let catalog = session.catalog();
-    let view = catalog.named(name, &[]).ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the view was dropped concurrently"))?;
-    let successor = ReplacementDefinition::Statement(Box::new(session.parse(sql)?[0].parsed().clone()));
-    let step = DdlStep::Replace(Box::new(ReplaceRelations { relations: catalog.with_dependents([view.id]), successor }));
+    let view = catalog.named(name, &[]).ok_or_else(|| {
+        Error::user(SqlState::UNDEFINED_TABLE, "the view was dropped concurrently")
+    })?;
+    let successor =
+        ReplacementDefinition::Statement(Box::new(session.parse(sql)?[0].parsed().clone()));
+    let step = DdlStep::Replace(Box::new(ReplaceRelations {
+        relations: catalog.with_dependents([view.id]),
+        successor,
+    }));
     super::run(session, &DdlStatement::new("CREATE VIEW", vec![step]), &[], cancel).await
 }
 
@@ -118,9 +155,16 @@ impl DdlRun<'_> {
         if replace.relations.len() == 1 && self.relation(replace.relations[0])?.function.is_some() {
             background::check_unread(self.session, &replace.relations)?;
         }
-        let inputs = replace.relations.iter().filter_map(|id| catalog.relations.get(id)).map(|view| &view.depends_on);
-        let joined =
-            inputs.filter(|inputs| inputs.len() > 1 && inputs.iter().any(|id| self.session.is_large(*id))).flatten().copied().collect();
+        let inputs = replace
+            .relations
+            .iter()
+            .filter_map(|id| catalog.relations.get(id))
+            .map(|view| &view.depends_on);
+        let joined = inputs
+            .filter(|inputs| inputs.len() > 1 && inputs.iter().any(|id| self.session.is_large(*id)))
+            .flatten()
+            .copied()
+            .collect();
         self.session.sample(&joined).await;
         if !self.session.view.is_dry_run() {
             // What can be refused is refused before anything is built.
@@ -135,7 +179,9 @@ impl DdlRun<'_> {
                     self.notices.extend(effects.iter().filter_map(ObjectEffect::notice));
                     return self.replace_in_background(replace).await;
                 }
-                self.notices.push(Notice::notice("background_ddl has no effect inside a transaction block"));
+                self.notices.push(Notice::notice(
+                    "background_ddl has no effect inside a transaction block",
+                ));
             }
         }
         let effects = Box::pin(self.swap(replace)).await?;
@@ -145,7 +191,11 @@ impl DdlRun<'_> {
     }
 
     fn check_allowed(&self, effects: &[ObjectEffect]) -> Result<()> {
-        if self.session.variables.is_on("allow_state_loss") { Ok(()) } else { check_losses(effects) }
+        if self.session.variables.is_on("allow_state_loss") {
+            Ok(())
+        } else {
+            check_losses(effects)
+        }
     }
 
     /// Builds what must be built, and adds the swap to the transaction.
@@ -164,8 +214,12 @@ impl DdlRun<'_> {
                 self.session.view.push(CatalogChange::Drop(vec![old.id]))?;
                 continue;
             }
-            let mut effect = ObjectEffect { lost: irrecoverable_state(&before, old), ..ObjectEffect::new(ObjectAction::Replace, old) };
-            let is_recovered = matches!(replace.successor, ReplacementDefinition::Same) && old.subscription.is_none();
+            let mut effect = ObjectEffect {
+                lost: irrecoverable_state(&before, old),
+                ..ObjectEffect::new(ObjectAction::Replace, old)
+            };
+            let is_recovered = matches!(replace.successor, ReplacementDefinition::Same)
+                && old.subscription.is_none();
             let redefined = if pairs.is_empty() { None } else { self.redefinition(&catalogs, old) };
             if !pairs.is_empty() && !is_recovered && !matches!(redefined, Some((_, true))) {
                 let mut kept = match catalogs.keep(self.session, old) {
@@ -174,38 +228,69 @@ impl DdlRun<'_> {
                 };
                 if let (Ok(plan), false) = (&kept, is_dry_run) {
                     let differences = catalogs.differences(plan);
-                    kept = catch_up::check_differences(self.session, &pairs, old.id, &differences, self.cancel).await?.and(kept);
+                    kept = catch_up::check_differences(
+                        self.session,
+                        &pairs,
+                        old.id,
+                        &differences,
+                        self.cancel,
+                    )
+                    .await?
+                    .and(kept);
                     if kept.is_ok() {
-                        repeating.extend(catch_up::repeated_lookups(self.session, old.id, &differences, self.cancel).await?);
+                        repeating.extend(
+                            catch_up::repeated_lookups(
+                                self.session,
+                                old.id,
+                                &differences,
+                                self.cancel,
+                            )
+                            .await?,
+                        );
                     }
                 }
                 match kept {
                     Ok(kept) => {
                         let mut lost = catalogs.lost_changes(old);
-                        lost.extend(
-                            repeating.contains(&old.id).then(|| "the results of its temporal join for rows that change".to_owned()),
-                        );
-                        effects.push(ObjectEffect { lost, ..ObjectEffect::new(ObjectAction::Keep, old) });
+                        lost.extend(repeating.contains(&old.id).then(|| {
+                            "the results of its temporal join for rows that change".to_owned()
+                        }));
+                        effects.push(ObjectEffect {
+                            lost,
+                            ..ObjectEffect::new(ObjectAction::Keep, old)
+                        });
                         rewired.extend(catalogs.add_kept(kept));
                         continue;
                     }
-                    Err(obstacle) => (effect.action, effect.reason) = (ObjectAction::Rebuild, obstacle.reason),
+                    Err(obstacle) => {
+                        (effect.action, effect.reason) = (ObjectAction::Rebuild, obstacle.reason)
+                    }
                 }
             }
             // A script of pg_dump creates its views, loads the rows, and only then adds primary keys.
-            if !self.session.variables.is_on("check_function_bodies") && old.definition.ends_with("WITH NO DATA") {
+            if !self.session.variables.is_on("check_function_bodies")
+                && old.definition.ends_with("WITH NO DATA")
+            {
                 effect.lost.clear();
             }
-            if self.resends_upserts && !pairs.is_empty() && resend::keeps_keys(self.session, &catalogs, old, self.cancel).await? {
+            if self.resends_upserts
+                && !pairs.is_empty()
+                && resend::keeps_keys(self.session, &catalogs, old, self.cancel).await?
+            {
                 effect.lost.retain(|lost| lost != SINK_POSITION);
             }
             // A dependent that loses its position anyway needs `allow_state_loss` instead.
-            let must_drain = self.resends_upserts && (pairs.is_empty() || effect.lost.iter().all(|lost| lost != SINK_POSITION));
+            let must_drain = self.resends_upserts
+                && (pairs.is_empty() || effect.lost.iter().all(|lost| lost != SINK_POSITION));
             effects.push(effect);
             if !is_dry_run {
                 self.check_allowed(&effects)?;
             }
-            let definition = if pairs.is_empty() { Some(&replace.successor) } else { redefined.as_ref().map(|(new, _)| new) };
+            let definition = if pairs.is_empty() {
+                Some(&replace.successor)
+            } else {
+                redefined.as_ref().map(|(new, _)| new)
+            };
             let id = self.build_successor(&catalogs, old, definition, must_drain).await?;
             catalogs.add_successor(&self.session.view.stored(), old, id)?;
             pairs.push((old.id, id));
@@ -227,10 +312,18 @@ impl DdlRun<'_> {
     }
 
     /// A dependent's [`Redefinition`] and whether it is named, if all that it reads exists by now.
-    fn redefinition(&self, catalogs: &ReplacementCatalogs, old: &Relation) -> Option<(ReplacementDefinition, bool)> {
+    fn redefinition(
+        &self,
+        catalogs: &ReplacementCatalogs,
+        old: &Relation,
+    ) -> Option<(ReplacementDefinition, bool)> {
         let new = self.session.transaction.redefinitions.get(&old.qualified_name())?;
-        let definition = ReplacementDefinition::Statement(Box::new(self.session.parse(&new.sql).ok()?.pop()?.parsed().clone()));
-        let fits = self.bind_successor(catalogs, old, Some(&definition)).is_ok_and(|create| create.relation.kind == old.kind);
+        let definition = ReplacementDefinition::Statement(Box::new(
+            self.session.parse(&new.sql).ok()?.pop()?.parsed().clone(),
+        ));
+        let fits = self
+            .bind_successor(catalogs, old, Some(&definition))
+            .is_ok_and(|create| create.relation.kind == old.kind);
         fits.then_some((definition, new.is_named))
     }
 
@@ -243,18 +336,32 @@ impl DdlRun<'_> {
     ) -> Result<CreateRelation> {
         let mut create = match definition {
             Some(ReplacementDefinition::Table(create, _)) => CreateRelation::clone(create),
-            Some(ReplacementDefinition::Statement(parsed)) => {
-                created(&BindEnvironment::in_catalog(self.session, catalogs.after.clone()), &SessionStatement::of(parsed.as_ref().clone()))?
-            }
+            Some(ReplacementDefinition::Statement(parsed)) => created(
+                &BindEnvironment::in_catalog(self.session, catalogs.after.clone()),
+                &SessionStatement::of(parsed.as_ref().clone()),
+            )?,
             Some(ReplacementDefinition::Rebound(entry)) => catalogs.rebuild(self.session, entry)?,
             Some(_) => catalogs.rebuild(self.session, old)?,
-            None => catalogs.rebuild(self.session, old).map_err(|error| dependents::incompatible(old, &error))?,
+            None => catalogs
+                .rebuild(self.session, old)
+                .map_err(|error| dependents::incompatible(old, &error))?,
         };
         let new = &mut create.relation;
-        (new.schema_name, new.name, new.owner) = (old.schema_name.clone(), old.name.clone(), old.owner.clone());
-        new.subscription.iter_mut().zip(&old.subscription).for_each(|(new, old)| new.cursors = old.cursors.clone());
-        new.index.iter_mut().zip(&old.index).for_each(|(new, old)| new.details.constraint = old.details.constraint);
-        catch_up::check_not_paused(&catalogs.after, &create, matches!(definition, Some(ReplacementDefinition::Statement(_))))?;
+        (new.schema_name, new.name, new.owner) =
+            (old.schema_name.clone(), old.name.clone(), old.owner.clone());
+        new.subscription
+            .iter_mut()
+            .zip(&old.subscription)
+            .for_each(|(new, old)| new.cursors = old.cursors.clone());
+        new.index
+            .iter_mut()
+            .zip(&old.index)
+            .for_each(|(new, old)| new.details.constraint = old.details.constraint);
+        catch_up::check_not_paused(
+            &catalogs.after,
+            &create,
+            matches!(definition, Some(ReplacementDefinition::Statement(_))),
+        )?;
         Ok(create)
     }
 
@@ -268,13 +375,21 @@ impl DdlRun<'_> {
         let id = match definition {
             Some(ReplacementDefinition::Staged(id)) => *id,
             _ => {
-                let pending = (catalogs.after.codec >= ONLINE_CHANGES).then_some(PendingReplacement { old: old.id, allows_loss: false });
+                let pending = (catalogs.after.codec >= ONLINE_CHANGES)
+                    .then_some(PendingReplacement { old: old.id, allows_loss: false });
                 self.build(&self.bind_successor(catalogs, old, definition)?, pending).await?
             }
         };
-        let is_paused = |relation: &Relation| relation.spec.as_ref().is_some_and(eddyline_connect::is_paused);
-        if is_paused(old) && self.session.view.stored().relations.get(&id).is_some_and(|new| !is_paused(new)) {
-            let message = format!("{} \"{}\" resumes, because its new definition lacks paused = true", old.kind.name(), old.name);
+        let is_paused =
+            |relation: &Relation| relation.spec.as_ref().is_some_and(eddyline_connect::is_paused);
+        if is_paused(old)
+            && self.session.view.stored().relations.get(&id).is_some_and(|new| !is_paused(new))
+        {
+            let message = format!(
+                "{} \"{}\" resumes, because its new definition lacks paused = true",
+                old.kind.name(),
+                old.name
+            );
             self.notices.push(Notice::warning("01000", message));
         }
         if self.session.view.is_dry_run() {
@@ -293,7 +408,10 @@ impl DdlRun<'_> {
         self.notices.extend(catch_up::wait_for_calls(self.session, id, true, self.cancel).await?);
         let undelivered = catch_up::drain_sink(self.session, old, self.cancel).await?;
         if must_drain && undelivered.is_some() {
-            return Err(Error::unavailable(format!("sink \"{}\" must first deliver its changes", old.name)));
+            return Err(Error::unavailable(format!(
+                "sink \"{}\" must first deliver its changes",
+                old.name
+            )));
         }
         self.notices.extend(undelivered);
         Ok(id)

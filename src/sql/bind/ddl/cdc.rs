@@ -7,8 +7,8 @@ use crate::statement::{BoundStatement, CdcStatement};
 use crate::stream;
 use arrow::datatypes::DataType;
 use eddyline_protocol::cdc::{
-    AUTO_SCHEMA_CHANGE, CDC_TABLE, INCLUDE_TIMESTAMP, MONGODB_CDC, REWRITE_CONVERTED, REWRITE_OF, ROW_KEY, SNAPSHOT_REQUEST, SOURCE_TABLE,
-    stream_columns,
+    AUTO_SCHEMA_CHANGE, CDC_TABLE, INCLUDE_TIMESTAMP, MONGODB_CDC, REWRITE_CONVERTED, REWRITE_OF,
+    ROW_KEY, SNAPSHOT_REQUEST, SOURCE_TABLE, stream_columns,
 };
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ColumnDef, ConnectorSpec, Relation, RelationKind};
@@ -24,8 +24,12 @@ fn wrong_kind(message: String, hint: &str) -> Error {
 fn source(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     let source = binder.relation(name)?;
     if !source.is_cdc() {
-        let hint = "Create one WITH (connector = 'postgres-cdc' | 'mysql-cdc' | 'mongodb-cdc', ...).";
-        return Err(wrong_kind(format!("\"{}\" is not a source of change data capture", source.name), hint));
+        let hint =
+            "Create one WITH (connector = 'postgres-cdc' | 'mysql-cdc' | 'mongodb-cdc', ...).";
+        return Err(wrong_kind(
+            format!("\"{}\" is not a source of change data capture", source.name),
+            hint,
+        ));
     }
     binder.check_privilege(Privilege::Select, &PrivilegeObject::Relation(source.id))?;
     Ok(source)
@@ -35,22 +39,33 @@ fn captured(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     let table = binder.relation(name)?;
     if table.cdc_source().is_none() {
         let hint = "The statement is for tables of CREATE TABLE ... FROM source TABLE '...'.";
-        return Err(wrong_kind(format!("\"{}\" is not captured from a database", table.name), hint));
+        return Err(wrong_kind(
+            format!("\"{}\" is not captured from a database", table.name),
+            hint,
+        ));
     }
     binder.check_owner(&PrivilegeObject::Relation(table.id))?;
     Ok(table)
 }
 
 /// CREATE SOURCE or CREATE TABLE with a CDC connector.
-pub(super) fn bind_source(tree: &CreateTree, mut relation: Relation, spec: ConnectorSpec) -> Result<BoundStatement> {
+pub(super) fn bind_source(
+    tree: &CreateTree,
+    mut relation: Relation,
+    spec: ConnectorSpec,
+) -> Result<BoundStatement> {
     if !spec.is_cdc()
         || relation.kind != RelationKind::Source
         || !tree.columns.is_empty()
         || tree.watermark.is_some()
         || !tree.time_options.is_empty()
     {
-        let message = format!("connector \"{}\" belongs to a source without columns", spec.connector);
-        return Err(wrong_kind(message, "Use CREATE SOURCE s WITH (...), then CREATE TABLE t (*) FROM s TABLE 'schema.table'."));
+        let message =
+            format!("connector \"{}\" belongs to a source without columns", spec.connector);
+        return Err(wrong_kind(
+            message,
+            "Use CREATE SOURCE s WITH (...), then CREATE TABLE t (*) FROM s TABLE 'schema.table'.",
+        ));
     }
     relation.spec = Some(ConnectorSpec { columns: stream_columns(), ..spec });
     let graph = stream::cdc::plan_source(&relation)?;
@@ -59,7 +74,11 @@ pub(super) fn bind_source(tree: &CreateTree, mut relation: Relation, spec: Conne
 
 /// The connector of `CREATE TABLE .. FROM source TABLE name`, which has no columns yet.
 fn table_spec(tree: &CreateTree, table: &str) -> Result<ConnectorSpec> {
-    let mut spec = ConnectorSpec { connector: CDC_TABLE.to_owned(), options: tree.options.clone(), ..ConnectorSpec::default() };
+    let mut spec = ConnectorSpec {
+        connector: CDC_TABLE.to_owned(),
+        options: tree.options.clone(),
+        ..ConnectorSpec::default()
+    };
     let included = usize::from(tree.options.contains_key(INCLUDE_TIMESTAMP));
     let refused = [
         (tree.append_only && !spec.has_cdc_events(), "APPEND ONLY without events = 'true'"),
@@ -70,7 +89,9 @@ fn table_spec(tree: &CreateTree, table: &str) -> Result<ConnectorSpec> {
         (tree.query.is_some(), "AS"),
         (tree.has_star && tree.columns.len() > included, "* beside other columns"),
         (
-            tree.columns.iter().any(|column| column.generated.is_some() || column.numbered.is_some()),
+            tree.columns
+                .iter()
+                .any(|column| column.generated.is_some() || column.numbered.is_some()),
             "a generated, serial or identity column",
         ),
         (tree.columns.iter().any(|column| column.name.name == ROW_KEY), "a column named _row_key"),
@@ -89,12 +110,24 @@ fn table_spec(tree: &CreateTree, table: &str) -> Result<ConnectorSpec> {
 }
 
 /// `CREATE TABLE name (*) FROM ..`: columns are discovered from the source. Such a table follows schema changes by default.
-pub(super) fn bind_star(binder: &Binder<'_>, tree: &CreateTree, (from, table): &(ObjectName, String)) -> Result<BoundStatement> {
+pub(super) fn bind_star(
+    binder: &Binder<'_>,
+    tree: &CreateTree,
+    (from, table): &(ObjectName, String),
+) -> Result<BoundStatement> {
     let (source, spec) = (source(binder, from)?, table_spec(tree, table)?);
     let is_specified = |spec: &ConnectorSpec| spec.options.contains_key(AUTO_SCHEMA_CHANGE);
-    let is_decided = spec.has_cdc_events() || is_specified(&spec) || source.spec.as_ref().is_some_and(is_specified);
-    let options = Vec::from_iter((!is_decided).then(|| (AUTO_SCHEMA_CHANGE.to_owned(), "true".to_owned())));
-    Ok(BoundStatement::Cdc(Box::new(CdcStatement::FindColumns { source, table: spec, create: Box::new(binder.parsed.clone()), options })))
+    let is_decided = spec.has_cdc_events()
+        || is_specified(&spec)
+        || source.spec.as_ref().is_some_and(is_specified);
+    let options =
+        Vec::from_iter((!is_decided).then(|| (AUTO_SCHEMA_CHANGE.to_owned(), "true".to_owned())));
+    Ok(BoundStatement::Cdc(Box::new(CdcStatement::FindColumns {
+        source,
+        table: spec,
+        create: Box::new(binder.parsed.clone()),
+        options,
+    })))
 }
 
 /// Finishes a table that has its columns and its key.
@@ -111,7 +144,8 @@ pub(super) fn bind_table(
     }
     relation.append_only = spec.has_cdc_events();
     allow_nulls(&mut relation);
-    relation.spec = Some(ConnectorSpec { columns: read_columns(&relation), key: relation.key.clone(), ..spec });
+    relation.spec =
+        Some(ConnectorSpec { columns: read_columns(&relation), key: relation.key.clone(), ..spec });
     if relation.key.is_empty() {
         add_row_key(&mut relation);
     }
@@ -127,12 +161,18 @@ pub(super) fn bind_table(
 /// The hidden key of a captured table without one.
 pub(super) fn add_row_key(table: &mut Relation) {
     table.key = vec![table.columns.len()];
-    table.columns.push(ColumnDef { nullable: false, hidden: true, ..ColumnDef::new(ROW_KEY, DataType::Binary) });
+    table.columns.push(ColumnDef {
+        nullable: false,
+        hidden: true,
+        ..ColumnDef::new(ROW_KEY, DataType::Binary)
+    });
 }
 
 /// NOT NULL holds only for statements: an upstream value that a column cannot hold becomes NULL.
 fn allow_nulls(table: &mut Relation) {
-    for (_, column) in table.columns.iter_mut().enumerate().filter(|(at, _)| !table.key.contains(at)) {
+    for (_, column) in
+        table.columns.iter_mut().enumerate().filter(|(at, _)| !table.key.contains(at))
+    {
         column.required = column.is_required();
         column.nullable = true;
     }
@@ -141,7 +181,9 @@ fn allow_nulls(table: &mut Relation) {
 pub(super) fn check_upgraded(binder: &Binder<'_>) -> Result<()> {
     match binder.context.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
         true => Ok(()),
-        false => Err(Error::unsupported("this is not supported in a captured table until all nodes are upgraded")),
+        false => Err(Error::unsupported(
+            "this is not supported in a captured table until all nodes are upgraded",
+        )),
     }
 }
 
@@ -173,20 +215,26 @@ pub(super) fn prepare_rewrite(table: &mut Relation, is_converted: bool) -> Resul
     let columns = read_columns(table);
     if let Some(spec) = &mut table.spec {
         spec.columns = columns;
-        spec.options.extend([(REWRITE_OF.to_owned(), table.id.to_string()), (REWRITE_CONVERTED.to_owned(), is_converted.to_string())]);
+        spec.options.extend([
+            (REWRITE_OF.to_owned(), table.id.to_string()),
+            (REWRITE_CONVERTED.to_owned(), is_converted.to_string()),
+        ]);
     }
     Ok(())
 }
 
 /// Refuses columns that the source cannot fill.
 pub(super) fn check_columns(table: &Relation) -> Result<()> {
-    let is_refused =
-        |column: &&ColumnDef| column.generated.is_some() || column.declared.as_ref().is_some_and(|declared| declared.has_enum());
+    let is_refused = |column: &&ColumnDef| {
+        column.generated.is_some()
+            || column.declared.as_ref().is_some_and(|declared| declared.has_enum())
+    };
     match table.columns.iter().find(is_refused) {
-        Some(column) => {
-            Err(Error::unsupported(format!("column \"{}\" of a captured table cannot be generated or of an enum type", column.name))
-                .with_hint("Compute it in a view. The labels of an enum arrive as text."))
-        }
+        Some(column) => Err(Error::unsupported(format!(
+            "column \"{}\" of a captured table cannot be generated or of an enum type",
+            column.name
+        ))
+        .with_hint("Compute it in a view. The labels of an enum arrive as text.")),
         None => Ok(()),
     }
 }
@@ -195,7 +243,13 @@ pub(crate) fn bind_statement(binder: &Binder<'_>, tree: &CdcTree) -> Result<Boun
     let statement = match tree {
         CdcTree::Import { schema, listed, are_excluded, source: from, into } => {
             let (schema, listed, into) = (schema.clone(), listed.clone(), into.clone());
-            CdcStatement::Import { source: source(binder, from)?, schema, listed, are_excluded: *are_excluded, into }
+            CdcStatement::Import {
+                source: source(binder, from)?,
+                schema,
+                listed,
+                are_excluded: *are_excluded,
+                into,
+            }
         }
         CdcTree::Resnapshot { is_source: false, name } => {
             CdcStatement::Resnapshot { tables: vec![captured(binder, name)?], tag: "ALTER TABLE" }
@@ -203,7 +257,10 @@ pub(crate) fn bind_statement(binder: &Binder<'_>, tree: &CdcTree) -> Result<Boun
         CdcTree::Resnapshot { is_source: true, name } => {
             let source = source(binder, name)?;
             binder.check_owner(&PrivilegeObject::Relation(source.id))?;
-            CdcStatement::Resnapshot { tables: binder.context.catalog.cdc_tables(source.id).cloned().collect(), tag: "ALTER SOURCE" }
+            CdcStatement::Resnapshot {
+                tables: binder.context.catalog.cdc_tables(source.id).cloned().collect(),
+                tag: "ALTER SOURCE",
+            }
         }
         CdcTree::Verify { table } => CdcStatement::Verify { table: captured(binder, table)? },
     };

@@ -15,13 +15,20 @@ pub(crate) fn bind_comment(
     text: Option<&str>,
 ) -> Result<BoundStatement> {
     let (relation, column) = match (kind, name.0.split_last()) {
-        (None, Some((column, table))) if !table.is_empty() => (ObjectName(table.to_vec()), column.as_ident()),
-        (None, _) => return Err(Error::user(SqlState::SYNTAX_ERROR, "column name must be qualified")),
+        (None, Some((column, table))) if !table.is_empty() => {
+            (ObjectName(table.to_vec()), column.as_ident())
+        }
+        (None, _) => {
+            return Err(Error::user(SqlState::SYNTAX_ERROR, "column name must be qualified"));
+        }
         (Some(_), _) => (name.clone(), None),
     };
     let relation = binder.relation(&relation)?;
     if let Some(kind) = kind.filter(|kind| *kind != relation.kind) {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", relation.name, kind.name())));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a {}", relation.name, kind.name()),
+        ));
     }
     let column = column.map(|i| crate::parse::fold(&i.value, i.quote_style.is_some()));
     if let Some(column) = &column {
@@ -33,11 +40,24 @@ pub(crate) fn bind_comment(
     Ok(DdlStatement::of_change("COMMENT", change, false).into())
 }
 
-pub(crate) fn on_constraint(binder: &Binder<'_>, table: &ObjectName, name: &str, text: Option<&str>) -> Result<BoundStatement> {
+pub(crate) fn on_constraint(
+    binder: &Binder<'_>,
+    table: &ObjectName,
+    name: &str,
+    text: Option<&str>,
+) -> Result<BoundStatement> {
     let table = binder.relation(table)?;
-    let (relation, column) = binder.context.catalog.constraint_comment_key(&table, name).ok_or_else(|| {
-        Error::user(SqlState::UNDEFINED_OBJECT, format!("constraint \"{name}\" for table \"{}\" does not exist", table.name))
-    })?;
-    let change = CatalogChange::Comment { relation, column, text: text.filter(|text| !text.is_empty()).map(str::to_owned) };
+    let (relation, column) =
+        binder.context.catalog.constraint_comment_key(&table, name).ok_or_else(|| {
+            Error::user(
+                SqlState::UNDEFINED_OBJECT,
+                format!("constraint \"{name}\" for table \"{}\" does not exist", table.name),
+            )
+        })?;
+    let change = CatalogChange::Comment {
+        relation,
+        column,
+        text: text.filter(|text| !text.is_empty()).map(str::to_owned),
+    };
     Ok(DdlStatement::of_change("COMMENT", change, false).into())
 }

@@ -7,7 +7,9 @@ use crate::bind::names::{QualifiedName, SYSTEM_SCHEMAS};
 use crate::bind::options::SEARCH_PATH;
 use crate::bind::{Binder, DependencyNames, PlannedQuery, dml, stored_names};
 use crate::parse::{ColumnTree, ConstraintKind, CreateTree, CreateViewTree, StatementTree};
-use crate::statement::{BindContext, BoundStatement, CreateRelation, DdlStatement, DdlStep, NEW_RELATION, ROW_ID};
+use crate::statement::{
+    BindContext, BoundStatement, CreateRelation, DdlStatement, DdlStep, NEW_RELATION, ROW_ID,
+};
 use crate::stream;
 use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::cdc::CDC_TABLE;
@@ -34,9 +36,19 @@ impl Binder<'_> {
         let mut qualified = self.qualified(name)?;
         let schema = match &qualified.schema {
             Some(schema) => self.schema_named(schema).to_owned(),
-            None => match self.context.search_path.iter().find(|s| self.schema_exists(s) && !is_temporary(s)) {
+            None => match self
+                .context
+                .search_path
+                .iter()
+                .find(|s| self.schema_exists(s) && !is_temporary(s))
+            {
                 Some(schema) => schema.clone(),
-                None => return Err(Error::user(SqlState::INVALID_SCHEMA_NAME, "no schema has been selected to create in")),
+                None => {
+                    return Err(Error::user(
+                        SqlState::INVALID_SCHEMA_NAME,
+                        "no schema has been selected to create in",
+                    ));
+                }
             },
         };
         if SYSTEM_SCHEMAS.contains(&schema.as_str()) {
@@ -47,14 +59,21 @@ impl Binder<'_> {
             .with_detail("System catalog modifications are not allowed.")));
         }
         if !self.schema_exists(&schema) {
-            return Err(at(Error::user(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{schema}\" does not exist"))));
+            return Err(at(Error::user(
+                SqlState::INVALID_SCHEMA_NAME,
+                format!("schema \"{schema}\" does not exist"),
+            )));
         }
-        self.check_privilege(Privilege::Create, &PrivilegeObject::Schema(schema.clone())).map_err(at)?;
+        self.check_privilege(Privilege::Create, &PrivilegeObject::Schema(schema.clone()))
+            .map_err(at)?;
         if let Some(existing) = self.context.catalog.find_any(&schema, &qualified.name) {
             if if_not_exists {
                 return Ok(CreateTarget::Taken(existing.clone()));
             }
-            return Err(at(Error::user(SqlState::DUPLICATE_TABLE, format!("relation \"{}\" already exists", qualified.name))));
+            return Err(at(Error::user(
+                SqlState::DUPLICATE_TABLE,
+                format!("relation \"{}\" already exists", qualified.name),
+            )));
         }
         qualified.schema = Some(schema);
         Ok(CreateTarget::Free(qualified))
@@ -105,7 +124,13 @@ impl Binder<'_> {
         let catalog = self.context.catalog;
         relation.depends_on = self.reads.borrow().iter().copied().collect();
         if catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
-            relation.inputs = self.dependencies.0.iter().filter(|input| relation.depends_on.contains(&input.id)).cloned().collect();
+            relation.inputs = self
+                .dependencies
+                .0
+                .iter()
+                .filter(|input| relation.depends_on.contains(&input.id))
+                .cloned()
+                .collect();
             relation.inputs = catalog.inputs_of(relation).into_owned();
         }
     }
@@ -122,7 +147,12 @@ pub(super) fn taken(existing: &Relation) -> BoundStatement {
     }))
 }
 
-pub(super) fn created(relation: Relation, graph: Option<FragmentGraph>, if_not_exists: bool, notices: Vec<String>) -> BoundStatement {
+pub(super) fn created(
+    relation: Relation,
+    graph: Option<FragmentGraph>,
+    if_not_exists: bool,
+    notices: Vec<String>,
+) -> BoundStatement {
     BoundStatement::CreateRelation(Box::new(CreateRelation {
         relation,
         graph,
@@ -144,24 +174,33 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
         CreateTarget::Taken(existing) => return Ok(taken(&existing)),
         CreateTarget::Free(place) => place,
     };
-    if (tree.kind != RelationKind::Table || tree.captured.is_some()) && (!tree.constraints.is_empty() || tree.on_duplicate.is_some()) {
-        return Err(Error::unsupported("constraints and ON CONFLICT are not supported on a source or a captured table"));
+    if (tree.kind != RelationKind::Table || tree.captured.is_some())
+        && (!tree.constraints.is_empty() || tree.on_duplicate.is_some())
+    {
+        return Err(Error::unsupported(
+            "constraints and ON CONFLICT are not supported on a source or a captured table",
+        ));
     }
     if let Some(from) = tree.captured.as_ref().filter(|_| tree.without_columns.is_some()) {
         return cdc::bind_star(binder, tree, from);
     }
     if tree.without_columns.is_some() {
         let spec = connector(binder, tree)?.ok_or_else(no_connector)?;
-        if ["kafka", "nats", "mqtt", "kinesis", "file", "s3", "gcs", "azblob", "iceberg"].contains(&spec.connector.as_str())
+        if ["kafka", "nats", "mqtt", "kinesis", "file", "s3", "gcs", "azblob", "iceberg"]
+            .contains(&spec.connector.as_str())
             || spec.encode_options.keys().any(|name| name.starts_with("schema."))
         {
-            return Ok(BoundStatement::FindColumns { spec: Box::new(spec), create: Box::new(binder.parsed.clone()) });
+            return Ok(BoundStatement::FindColumns {
+                spec: Box::new(spec),
+                create: Box::new(binder.parsed.clone()),
+            });
         }
     }
     let relation = binder.new_relation(place, tree.kind);
     if tree.kind != RelationKind::Sink
         && tree.captured.is_none()
-        && let Some(spec) = connector(binder, tree)?.filter(|spec| spec.is_cdc() || spec.connector == CDC_TABLE)
+        && let Some(spec) =
+            connector(binder, tree)?.filter(|spec| spec.is_cdc() || spec.connector == CDC_TABLE)
     {
         return cdc::bind_source(tree, relation, spec);
     }
@@ -172,7 +211,11 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
     }
 }
 
-fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<BoundStatement> {
+fn bind_source(
+    binder: &Binder<'_>,
+    tree: &CreateTree,
+    mut relation: Relation,
+) -> Result<BoundStatement> {
     if let Some(key) = tree.primary_key.first() {
         return Err(Error::unsupported("PRIMARY KEY on a source is not supported: a source keeps no rows")
             .with_hint("Use CREATE TABLE with the same connector; then a new row replaces an older one with its key.")
@@ -181,29 +224,43 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
     tree.columns.iter().try_for_each(check_not_numbered)?;
     relation.columns = columns(binder, tree)?;
     if relation.columns.is_empty() {
-        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("source \"{}\" needs columns", relation.name)));
+        return Err(Error::user(
+            SqlState::INVALID_TABLE_DEFINITION,
+            format!("source \"{}\" needs columns", relation.name),
+        ));
     }
     relation.append_only = true;
     super::time::bind_time(binder, tree, &mut relation)?;
     relation.spec = Some(spec(binder, tree, &relation)?.ok_or_else(|| {
-        Error::user(SqlState::INVALID_PARAMETER_VALUE, "a source needs a connector")
-            .with_hint("Add WITH (connector = 'datagen' | 'nexmark' | 'file', ...), or use CREATE TABLE.")
+        Error::user(SqlState::INVALID_PARAMETER_VALUE, "a source needs a connector").with_hint(
+            "Add WITH (connector = 'datagen' | 'nexmark' | 'file', ...), or use CREATE TABLE.",
+        )
     })?);
     relation.append_only = !relation.spec.as_ref().is_some_and(ConnectorSpec::retracts);
     if relation.spec.as_ref().is_some_and(ConnectorSpec::is_pushed) {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "webhooks require a table, because a source does not store rows")
-            .with_hint("Use CREATE TABLE."));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            "webhooks require a table, because a source does not store rows",
+        )
+        .with_hint("Use CREATE TABLE."));
     }
     if relation.spec.as_ref().is_some_and(ConnectorSpec::acknowledges) {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "acknowledged messages require a table, because they cannot be read again")
-            .with_hint("Use CREATE TABLE."));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            "acknowledged messages require a table, because they cannot be read again",
+        )
+        .with_hint("Use CREATE TABLE."));
     }
     super::user_types::check_columns(binder, &relation)?;
     stream::table::check_generated(binder, &relation)?;
     Ok(created(relation, None, tree.if_not_exists, Vec::new()))
 }
 
-fn bind_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<BoundStatement> {
+fn bind_table(
+    binder: &Binder<'_>,
+    tree: &CreateTree,
+    mut relation: Relation,
+) -> Result<BoundStatement> {
     relation.columns = columns(binder, tree)?;
     finish_table(binder, tree, relation)
 }
@@ -211,7 +268,11 @@ fn bind_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) ->
 /// The hidden key of a table without one.
 pub(super) fn add_row_id(relation: &mut Relation) {
     relation.key = vec![relation.columns.len()];
-    relation.columns.push(ColumnDef { nullable: false, hidden: true, ..ColumnDef::new(ROW_ID, DataType::Int64) });
+    relation.columns.push(ColumnDef {
+        nullable: false,
+        hidden: true,
+        ..ColumnDef::new(ROW_ID, DataType::Int64)
+    });
 }
 
 /// An append-only table with a primary key keeps the first row of each key.
@@ -221,14 +282,24 @@ pub(super) fn keep_first_rows(table: &mut Relation) -> Result<()> {
     }
     let policy = *table.rules.on_duplicate.get_or_insert(OnDuplicate::Ignore);
     crate::bind::query::refuse(&[
-        (!matches!(policy, OnDuplicate::Ignore | OnDuplicate::Error), "ON CONFLICT DO UPDATE in an APPEND ONLY table"),
-        (table.spec.as_ref().is_some_and(|spec| spec.format != "plain"), "a FORMAT that changes rows in an APPEND ONLY table"),
+        (
+            !matches!(policy, OnDuplicate::Ignore | OnDuplicate::Error),
+            "ON CONFLICT DO UPDATE in an APPEND ONLY table",
+        ),
+        (
+            table.spec.as_ref().is_some_and(|spec| spec.format != "plain"),
+            "a FORMAT that changes rows in an APPEND ONLY table",
+        ),
         (table.time.retention_seconds.is_some(), "retention_seconds in a table with a PRIMARY KEY"),
     ])
 }
 
 /// Finishes CREATE TABLE once the columns are bound.
-pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<BoundStatement> {
+pub(super) fn finish_table(
+    binder: &Binder<'_>,
+    tree: &CreateTree,
+    mut relation: Relation,
+) -> Result<BoundStatement> {
     binder.pin_column_expressions(&mut relation);
     let sequences = sequences::of_columns(binder, tree, &mut relation)?;
     relation.append_only = tree.append_only;
@@ -247,27 +318,44 @@ pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation:
     }
     relation.rules.on_duplicate = tree.on_duplicate;
     if tree.on_duplicate.is_some() && !relation.has_primary_key() {
-        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "ON CONFLICT needs a PRIMARY KEY"));
+        return Err(Error::user(
+            SqlState::INVALID_TABLE_DEFINITION,
+            "ON CONFLICT needs a PRIMARY KEY",
+        ));
     }
     keep_first_rows(&mut relation)?;
     let of_job = if relation.append_only { OnDuplicate::Ignore } else { OnDuplicate::Overwrite };
     if tree.on_duplicate.is_some_and(|policy| policy != of_job) {
-        constraints::check_enforceable(binder.context.catalog, &relation, "this ON CONFLICT policy")?;
+        constraints::check_enforceable(
+            binder.context.catalog,
+            &relation,
+            "this ON CONFLICT policy",
+        )?;
     }
     super::user_types::check_columns(binder, &relation)?;
     stream::table::check_generated(binder, &relation)?;
     // A foreign key may reference a UNIQUE constraint that is declared after it.
-    let (keys, others): (Vec<_>, Vec<_>) = tree.constraints.iter().partition(|c| matches!(c.kind, ConstraintKind::ForeignKey(_)));
+    let (keys, others): (Vec<_>, Vec<_>) =
+        tree.constraints.iter().partition(|c| matches!(c.kind, ConstraintKind::ForeignKey(_)));
     let mut steps = Vec::new();
-    others.into_iter().chain(keys).try_for_each(|constraint| constraints::add(binder, &mut relation, constraint, &mut steps))?;
+    others.into_iter().chain(keys).try_for_each(|constraint| {
+        constraints::add(binder, &mut relation, constraint, &mut steps)
+    })?;
     constraints::distribute(binder, &mut relation, &tree.distributed_by)?;
     let graph = stream::table::plan_table(binder, &relation)?;
     relation.table = Some(stream::MAIN_TABLE);
-    let create = Box::new(CreateRelation { if_not_exists: tree.if_not_exists, sequences, ..CreateRelation::new(relation, Some(graph)) });
+    let create = Box::new(CreateRelation {
+        if_not_exists: tree.if_not_exists,
+        sequences,
+        ..CreateRelation::new(relation, Some(graph))
+    });
     if steps.is_empty() {
         return Ok(BoundStatement::CreateRelation(create));
     }
-    steps.insert(steps.iter().take_while(|step| matches!(step, DdlStep::Lock(_))).count(), DdlStep::Create(create));
+    steps.insert(
+        steps.iter().take_while(|step| matches!(step, DdlStep::Lock(_))).count(),
+        DdlStep::Create(create),
+    );
     Ok(DdlStatement::new("CREATE TABLE", steps).into())
 }
 
@@ -293,7 +381,11 @@ pub(crate) fn stream_job(binder: &Binder<'_>) -> Result<Option<stream::StreamJob
     Ok(None)
 }
 
-fn bind_sink(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<BoundStatement> {
+fn bind_sink(
+    binder: &Binder<'_>,
+    tree: &CreateTree,
+    mut relation: Relation,
+) -> Result<BoundStatement> {
     let planned = sink_planned(binder, tree, &mut relation)?;
     let stream = stream::plan_query(binder, planned, &relation)?;
     binder.set_inputs(&mut relation);
@@ -304,9 +396,13 @@ fn bind_sink(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> 
 /// A sink has no option for its search path. Of inputs with one name, it keeps those that its own text names.
 fn forget_shadowed_inputs(binder: &Binder<'_>, sink: &mut Relation) {
     let target = sink.target_table();
-    let is_named = |id| Some(id) == target || binder.mentions.borrow().iter().any(|(_, named)| *named == id);
+    let is_named =
+        |id| Some(id) == target || binder.mentions.borrow().iter().any(|(_, named)| *named == id);
     let all = sink.inputs.clone();
-    sink.inputs.retain(|input| is_named(input.id) || !all.iter().any(|other| other.name == input.name && is_named(other.id)));
+    sink.inputs.retain(|input| {
+        is_named(input.id)
+            || !all.iter().any(|other| other.name == input.name && is_named(other.id))
+    });
 }
 
 /// The columns of a query's result.
@@ -322,18 +418,30 @@ pub(super) fn query_columns(planned: &PlannedQuery) -> Vec<ColumnDef> {
 
 /// Plans the query of a view or sink.
 pub(super) fn view_query(binder: &Binder<'_>, query: &Query) -> Result<PlannedQuery> {
-    let zone = binder.parsed.tree.zone_option().map_or(Ok(binder.zone.clone()), super::time_zone::label)?;
+    let zone = binder
+        .parsed
+        .tree
+        .zone_option()
+        .map_or(Ok(binder.zone.clone()), super::time_zone::label)?;
     let path = match &binder.parsed.tree {
-        StatementTree::CreateView(view) => view.options.get(SEARCH_PATH).map(|option| stored_names::search_path("", Some(option))),
+        StatementTree::CreateView(view) => {
+            view.options.get(SEARCH_PATH).map(|option| stored_names::search_path("", Some(option)))
+        }
         _ => None,
     };
-    let context = BindContext { search_path: path.as_deref().unwrap_or(binder.context.search_path), ..binder.context };
-    let inner = Binder { zone, dependencies: binder.dependencies.clone(), ..Binder::new(binder.parsed, &context, &[], true) };
+    let context = BindContext {
+        search_path: path.as_deref().unwrap_or(binder.context.search_path),
+        ..binder.context
+    };
+    let inner = Binder {
+        zone,
+        dependencies: binder.dependencies.clone(),
+        ..Binder::new(binder.parsed, &context, &[], true)
+    };
     let planned = inner.plan_query(query)?;
     if !planned.parameters.is_empty() {
-        return Err(
-            Error::user(SqlState::UNDEFINED_PARAMETER, "there is no parameter $1").with_detail("Views and sinks take no parameters.")
-        );
+        return Err(Error::user(SqlState::UNDEFINED_PARAMETER, "there is no parameter $1")
+            .with_detail("Views and sinks take no parameters."));
     }
     binder.reads.borrow_mut().extend(inner.reads.borrow().iter().copied());
     binder.mentions.borrow_mut().extend(inner.mentions.take());
@@ -367,7 +475,8 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
     let stream = stream::plan_query(binder, planned, &relation)?;
     relation.columns = stream.columns;
     for (column, of) in relation.columns.iter_mut().filter(|column| !column.hidden).zip(types) {
-        (column.length, column.declared, column.scalar_type) = (of.length, of.declared, of.scalar_type);
+        (column.length, column.declared, column.scalar_type) =
+            (of.length, of.declared, of.scalar_type);
         column.domain = of.domain;
     }
     relation.key = stream.key;
@@ -381,31 +490,52 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
 /// Records what a view reads. Its definition gets the session's search path if its names need that.
 fn set_dependencies(binder: &Binder<'_>, tree: &CreateViewTree, view: &mut Relation) {
     binder.set_inputs(view);
-    let written: Vec<String> =
-        binder.context.search_path.iter().filter(|schema| tree.temporary || !is_temporary(schema)).cloned().collect();
+    let written: Vec<String> = binder
+        .context
+        .search_path
+        .iter()
+        .filter(|schema| tree.temporary || !is_temporary(schema))
+        .cloned()
+        .collect();
     let stored = stored_names::search_path(&view.schema_name, None);
-    if !tree.options.contains_key(SEARCH_PATH) && DependencyNames::of(view, binder.context.catalog).differ(&written, &stored) {
-        let text = binder.text_with_options(Some((SEARCH_PATH, &stored_names::option_value(&written))));
+    if !tree.options.contains_key(SEARCH_PATH)
+        && DependencyNames::of(view, binder.context.catalog).differ(&written, &stored)
+    {
+        let text =
+            binder.text_with_options(Some((SEARCH_PATH, &stored_names::option_value(&written))));
         view.definition = super::redaction::definition(view.kind, &text);
     }
 }
 
 /// As in Postgres, a view that is replaced keeps its columns and may get more.
-fn check_kept_columns(binder: &Binder<'_>, tree: &CreateViewTree, existing: &Relation) -> Result<()> {
+fn check_kept_columns(
+    binder: &Binder<'_>,
+    tree: &CreateViewTree,
+    existing: &Relation,
+) -> Result<()> {
     let new = query_columns(&view_planned(binder, tree)?);
     // An earlier release may have given the same query other types.
     let inner = Binder::new(binder.parsed, &binder.context, &[], true);
-    let today = inner.infer(|binder| binder.view(existing)).map(|(rows, _)| rows.columns).unwrap_or_default();
+    let today = inner
+        .infer(|binder| binder.view(existing))
+        .map(|(rows, _)| rows.columns)
+        .unwrap_or_default();
     for (position, old) in existing.columns.iter().enumerate() {
         let problem = match new.get(position) {
             None => "cannot drop columns from view".to_owned(),
-            Some(new) if new.name != old.name => format!("cannot change name of view column \"{}\" to \"{}\"", old.name, new.name),
-            Some(new) if new.data_type != old.data_type && today.get(position).is_none_or(|old| old.ty != new.data_type) => {
+            Some(new) if new.name != old.name => {
+                format!("cannot change name of view column \"{}\" to \"{}\"", old.name, new.name)
+            }
+            Some(new)
+                if new.data_type != old.data_type
+                    && today.get(position).is_none_or(|old| old.ty != new.data_type) =>
+            {
                 format!("cannot change data type of view column \"{}\"", old.name)
             }
             Some(_) => continue,
         };
-        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, problem).with_hint("Drop the view first, then create it."));
+        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, problem)
+            .with_hint("Drop the view first, then create it."));
     }
     Ok(())
 }
@@ -414,7 +544,10 @@ fn check_kept_columns(binder: &Binder<'_>, tree: &CreateViewTree, existing: &Rel
 fn view_planned(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<PlannedQuery> {
     let mut planned = view_query(binder, &tree.query)?;
     if tree.columns.len() > planned.names.len() {
-        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "CREATE VIEW specifies more column names than columns"));
+        return Err(Error::user(
+            SqlState::INVALID_TABLE_DEFINITION,
+            "CREATE VIEW specifies more column names than columns",
+        ));
     }
     for (name, given) in planned.names.iter_mut().zip(&tree.columns) {
         *name = given.name.clone();
@@ -422,8 +555,11 @@ fn view_planned(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<PlannedQue
     let mut seen = BTreeSet::new();
     for name in &planned.names {
         if !seen.insert(name) {
-            return Err(Error::user(SqlState::DUPLICATE_COLUMN, format!("column \"{name}\" specified more than once"))
-                .with_hint("Give the columns of the query different names with AS."));
+            return Err(Error::user(
+                SqlState::DUPLICATE_COLUMN,
+                format!("column \"{name}\" specified more than once"),
+            )
+            .with_hint("Give the columns of the query different names with AS."));
         }
     }
     Ok(planned)
@@ -431,14 +567,20 @@ fn view_planned(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<PlannedQue
 
 fn columns(binder: &Binder<'_>, tree: &CreateTree) -> Result<Vec<ColumnDef>> {
     if tree.columns.len() > MAX_COLUMNS {
-        return Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("tables can have at most {MAX_COLUMNS} columns")));
+        return Err(Error::user(
+            SqlState::LIMIT_EXCEEDED,
+            format!("tables can have at most {MAX_COLUMNS} columns"),
+        ));
     }
     let mut seen = BTreeSet::new();
     let mut columns = Vec::new();
     for column in &tree.columns {
         let at = |e: Error| e.with_position(column.name.position);
         if !seen.insert(&column.name.name) {
-            return Err(at(Error::user(SqlState::DUPLICATE_COLUMN, format!("column \"{}\" specified more than once", column.name.name))));
+            return Err(at(Error::user(
+                SqlState::DUPLICATE_COLUMN,
+                format!("column \"{}\" specified more than once", column.name.name),
+            )));
         }
         columns.push(self::column(binder, column).map_err(at)?);
     }
@@ -448,7 +590,10 @@ fn columns(binder: &Binder<'_>, tree: &CreateTree) -> Result<Vec<ColumnDef>> {
 /// Rejects reserved column names.
 pub(crate) fn check_column_name(name: &str) -> Result<()> {
     if name == ROW_ID {
-        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("column name \"{ROW_ID}\" is reserved")));
+        return Err(Error::user(
+            SqlState::INVALID_TABLE_DEFINITION,
+            format!("column name \"{ROW_ID}\" is reserved"),
+        ));
     }
     Ok(())
 }
@@ -460,7 +605,10 @@ pub(crate) fn column(binder: &Binder<'_>, tree: &ColumnTree) -> Result<ColumnDef
     column.nullable = !tree.not_null;
     if let Some(default) = &tree.default {
         if tree.generated.is_some() {
-            let message = format!("both default and generation expression specified for column \"{}\"", tree.name.name);
+            let message = format!(
+                "both default and generation expression specified for column \"{}\"",
+                tree.name.name
+            );
             return Err(Error::user(SqlState::SYNTAX_ERROR, message));
         }
 
@@ -473,7 +621,10 @@ pub(crate) fn column(binder: &Binder<'_>, tree: &ColumnTree) -> Result<ColumnDef
 /// A source gets all values from its connector.
 pub(super) fn check_not_numbered(column: &ColumnTree) -> Result<()> {
     match column.numbered {
-        Some(_) => Err(Error::unsupported("serial and identity columns are not supported on a source").with_position(column.name.position)),
+        Some(_) => {
+            Err(Error::unsupported("serial and identity columns are not supported on a source")
+                .with_position(column.name.position))
+        }
         None => Ok(()),
     }
 }
@@ -484,7 +635,8 @@ pub(super) fn read_columns(relation: &Relation) -> Vec<ColumnDef> {
 }
 
 fn no_connector() -> Error {
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT without a connector").with_hint("Add WITH (connector = '...').")
+    Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT without a connector")
+        .with_hint("Add WITH (connector = '...').")
 }
 
 /// The statement's connector, still without columns; `None` if it has none.
@@ -495,17 +647,33 @@ fn connector(binder: &Binder<'_>, tree: &CreateTree) -> Result<Option<ConnectorS
         return if tree.format.is_empty() { Ok(None) } else { Err(no_connector()) };
     };
     let format = if tree.format.is_empty() { "plain".to_string() } else { tree.format.clone() };
-    if ["json", "ndjson", "csv", "parquet", "avro", "protobuf", "bytes"].contains(&format.as_str()) && tree.primary_key.is_empty() {
+    if ["json", "ndjson", "csv", "parquet", "avro", "protobuf", "bytes"].contains(&format.as_str())
+        && tree.primary_key.is_empty()
+    {
         let name = format.to_uppercase();
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{name} is an encoding, not a format"))
-            .with_hint(format!("Write FORMAT PLAIN ENCODE {name}.")));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("{name} is an encoding, not a format"),
+        )
+        .with_hint(format!("Write FORMAT PLAIN ENCODE {name}.")));
     }
     let (encode, encode_options) = (tree.encode.clone(), tree.encode_options.clone());
-    Ok(Some(ConnectorSpec { connector, options, format, encode, encode_options, ..ConnectorSpec::default() }))
+    Ok(Some(ConnectorSpec {
+        connector,
+        options,
+        format,
+        encode,
+        encode_options,
+        ..ConnectorSpec::default()
+    }))
 }
 
 /// The connector of a source or table; `None`: a table without one.
-fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<Option<ConnectorSpec>> {
+fn spec(
+    binder: &Binder<'_>,
+    tree: &CreateTree,
+    relation: &Relation,
+) -> Result<Option<ConnectorSpec>> {
     let Some(mut spec) = connector(binder, tree)? else { return Ok(None) };
     if spec.has_snapshots() && tree.append_only {
         spec.options.entry("type".into()).or_insert("append-only".into());
@@ -514,7 +682,12 @@ fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<O
     let place = |k: &usize| columns.iter().position(|c| c.name == relation.columns[*k].name);
     let key: Option<Vec<usize>> = relation.key.iter().map(place).collect();
     spec.has_watermark = relation.time.watermark.is_some();
-    if spec.retracts() && relation.key.iter().any(|k| !relation.columns[*k].hidden && relation.columns[*k].generated.is_some()) {
+    if spec.retracts()
+        && relation
+            .key
+            .iter()
+            .any(|k| !relation.columns[*k].hidden && relation.columns[*k].generated.is_some())
+    {
         return Err(Error::user(
             SqlState::INVALID_TABLE_DEFINITION,
             "a generated column cannot be the key of a table that follows deletes",
@@ -523,8 +696,10 @@ fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<O
     }
     let key = key.unwrap_or_default();
     if spec.format != "plain" && key.is_empty() {
-        let message =
-            format!("FORMAT {} changes rows and needs a table with a PRIMARY KEY of columns that are read", spec.format.to_uppercase());
+        let message = format!(
+            "FORMAT {} changes rows and needs a table with a PRIMARY KEY of columns that are read",
+            spec.format.to_uppercase()
+        );
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message)
             .with_hint("Use CREATE TABLE name (..., PRIMARY KEY (column)) WITH (...)."));
     }
@@ -533,5 +708,12 @@ fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<O
 
 pub(crate) fn is_key_type(data_type: &DataType) -> bool {
     eddyline_types::sql_types::is_scalar_struct(data_type)
-        || !matches!(data_type, DataType::Map(..) | DataType::Struct(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Null)
+        || !matches!(
+            data_type,
+            DataType::Map(..)
+                | DataType::Struct(_)
+                | DataType::List(_)
+                | DataType::LargeList(_)
+                | DataType::Null
+        )
 }

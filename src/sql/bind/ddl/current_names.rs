@@ -16,17 +16,32 @@ use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::ObjectId;
 use eddyline_types::identifier::quote_ident;
 use regex::{Captures, Regex};
-use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, Ident, ObjectName, SelectItem, TableFactor, Visitor};
+use sqlparser::ast::{
+    self, FunctionArg, FunctionArgExpr, Ident, ObjectName, SelectItem, TableFactor, Visitor,
+};
 use sqlparser::tokenizer::{Location, Span};
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::LazyLock;
 
 /// A view or sink whose text binds in today's catalog as it did when it was created. `None` if its stored text does.
-pub fn with_current_names(relation: &Relation, catalog: &Catalog, database: &str) -> Option<Relation> {
+pub fn with_current_names(
+    relation: &Relation,
+    catalog: &Catalog,
+    database: &str,
+) -> Option<Relation> {
     let text = relation.query.as_deref()?;
-    let path = stored_names::search_path(&relation.schema_name, ViewOptions::of(relation).search_path.as_deref());
-    let printer = DefinitionPrinter { catalog, database, path, inputs: DependencyNames::of(relation, catalog), text };
+    let path = stored_names::search_path(
+        &relation.schema_name,
+        ViewOptions::of(relation).search_path.as_deref(),
+    );
+    let printer = DefinitionPrinter {
+        catalog,
+        database,
+        path,
+        inputs: DependencyNames::of(relation, catalog),
+        text,
+    };
     let is_current = |input: &BoundInput| {
         let found = catalog.relations.get(&input.id).filter(|found| found.function.is_none());
         found.is_none_or(|found| BoundInput::of(found, None) == *input && printer.is_on_path(found))
@@ -35,19 +50,40 @@ pub fn with_current_names(relation: &Relation, catalog: &Catalog, database: &str
         return None;
     }
     let query = on_big_stack(|| printer.query())?;
-    Some(Relation { definition: printer.definition(relation, &query)?, query: Some(query), inputs: Vec::new(), ..relation.clone() })
+    Some(Relation {
+        definition: printer.definition(relation, &query)?,
+        query: Some(query),
+        inputs: Vec::new(),
+        ..relation.clone()
+    })
 }
 
 /// Whether a query, on the default search path, has the plan of a relation's own.
-pub(super) fn has_plan_of(query: &str, relation: &Relation, catalog: &Catalog, database: &str) -> bool {
+pub(super) fn has_plan_of(
+    query: &str,
+    relation: &Relation,
+    catalog: &Catalog,
+    database: &str,
+) -> bool {
     let option = ViewOptions::of(relation).search_path;
     let plan = |text: &str, schema: &str, inputs: DependencyNames| {
-        let printer = DefinitionPrinter { catalog, database, path: stored_names::search_path(schema, option.as_deref()), inputs, text };
+        let printer = DefinitionPrinter {
+            catalog,
+            database,
+            path: stored_names::search_path(schema, option.as_deref()),
+            inputs,
+            text,
+        };
         let (plan, mentions) = on_big_stack(|| printer.plan(text, printer.inputs.clone()))?;
         Some((plan, Vec::from_iter(mentions.into_iter().map(|(_, id)| id))))
     };
-    let own = relation.query.as_ref().and_then(|text| plan(text, &relation.schema_name, DependencyNames::of(relation, catalog)));
-    own.is_some() && own == plan(query, eddyline_protocol::catalog::DEFAULT_SCHEMA, DependencyNames::default())
+    let own = relation
+        .query
+        .as_ref()
+        .and_then(|text| plan(text, &relation.schema_name, DependencyNames::of(relation, catalog)));
+    own.is_some()
+        && own
+            == plan(query, eddyline_protocol::catalog::DEFAULT_SCHEMA, DependencyNames::default())
 }
 
 /// Replaces a range of bytes.
@@ -100,7 +136,12 @@ impl TableMention {
             Some(_) => return None,
         };
         let alias = alias.as_ref().map(|alias| alias.name.clone());
-        Some(TableMention { name: relation, alias, function: args.as_ref().map(|_| idents(name)), is_lookup: version.is_some() })
+        Some(TableMention {
+            name: relation,
+            alias,
+            function: args.as_ref().map(|_| idents(name)),
+            is_lookup: version.is_some(),
+        })
     }
 
     fn own_name(&self) -> &Ident {
@@ -128,20 +169,37 @@ struct QueryNames {
 impl QueryNames {
     fn note_items(&mut self, body: &ast::SetExpr) {
         let select = match body {
-            ast::SetExpr::SetOperation { left, right, .. } => return [left, right].into_iter().for_each(|side| self.note_items(side)),
+            ast::SetExpr::SetOperation { left, right, .. } => {
+                return [left, right].into_iter().for_each(|side| self.note_items(side));
+            }
             ast::SetExpr::Select(select) => select,
             _ => return,
         };
         for item in &select.projection {
             match (item, select.from.as_slice()) {
-                (SelectItem::UnnamedExpr(expr), _) => self.bare_items.extend(dotted(expr).and_then(|parts| Some(parts.last()?.span))),
+                (SelectItem::UnnamedExpr(expr), _) => {
+                    self.bare_items.extend(dotted(expr).and_then(|parts| Some(parts.last()?.span)))
+                }
                 (SelectItem::Wildcard(star), [only]) if only.joins.is_empty() => {
                     let table = TableMention::of(&only.relation);
-                    self.stars.extend(table.map(|table| (star.wildcard_token.0.span, table.qualifier().clone(), false)));
+                    self.stars.extend(table.map(|table| {
+                        (star.wildcard_token.0.span, table.qualifier().clone(), false)
+                    }));
                 }
-                (SelectItem::QualifiedWildcard(ast::SelectItemQualifiedWildcardKind::ObjectName(table), star), _) => {
-                    self.references.push([idents(table), vec![Ident::with_span(star.wildcard_token.0.span, "*")]].concat());
-                    self.stars.extend(idents(table).pop().map(|table| (star.wildcard_token.0.span, table, true)));
+                (
+                    SelectItem::QualifiedWildcard(
+                        ast::SelectItemQualifiedWildcardKind::ObjectName(table),
+                        star,
+                    ),
+                    _,
+                ) => {
+                    self.references.push(
+                        [idents(table), vec![Ident::with_span(star.wildcard_token.0.span, "*")]]
+                            .concat(),
+                    );
+                    self.stars.extend(
+                        idents(table).pop().map(|table| (star.wildcard_token.0.span, table, true)),
+                    );
                 }
                 _ => {}
             }
@@ -153,7 +211,13 @@ impl Visitor for QueryNames {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &ast::Query) -> ControlFlow<()> {
-        self.common_tables.extend(query.with.iter().flat_map(|with| &with.cte_tables).map(|table| folded(&table.alias.name)));
+        self.common_tables.extend(
+            query
+                .with
+                .iter()
+                .flat_map(|with| &with.cte_tables)
+                .map(|table| folded(&table.alias.name)),
+        );
         self.note_items(&query.body);
         ControlFlow::Continue(())
     }
@@ -188,12 +252,20 @@ struct DefinitionPrinter<'a> {
 
 impl DefinitionPrinter<'_> {
     fn is_on_path(&self, relation: &Relation) -> bool {
-        self.path.iter().find_map(|schema| self.catalog.find(schema, &relation.name)).is_some_and(|found| found.id == relation.id)
+        self.path
+            .iter()
+            .find_map(|schema| self.catalog.find(schema, &relation.name))
+            .is_some_and(|found| found.id == relation.id)
     }
 
     /// A query's plan without its internal names, and where the text names relations.
-    fn plan(&self, text: &str, dependencies: DependencyNames) -> Option<(String, Vec<(Location, ObjectId)>)> {
-        static NUMBERED: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"[\w?]*\x01\d+").expect("a valid pattern"));
+    fn plan(
+        &self,
+        text: &str,
+        dependencies: DependencyNames,
+    ) -> Option<(String, Vec<(Location, ObjectId)>)> {
+        static NUMBERED: LazyLock<Regex> =
+            LazyLock::new(|| Regex::new(r"[\w?]*\x01\d+").expect("a valid pattern"));
         let parsed = parse(text).ok()?.pop()?;
         let context = BindContext {
             catalog: self.catalog,
@@ -213,7 +285,11 @@ impl DefinitionPrinter<'_> {
             format!("#{}", numbers.entry(name[0].to_owned()).or_insert(next))
         };
         Some((
-            format!("{:?} {}", planned.names, NUMBERED.replace_all(&plan.display_indent().to_string(), renumber)),
+            format!(
+                "{:?} {}",
+                planned.names,
+                NUMBERED.replace_all(&plan.display_indent().to_string(), renumber)
+            ),
             binder.mentions.take(),
         ))
     }
@@ -225,16 +301,24 @@ impl DefinitionPrinter<'_> {
         let print = |style: ColumnStyle| {
             let mut edits = self.type_edits();
             for table in &names.tables {
-                let Some((_, id)) = mentions.iter().find(|(at, _)| *at == table.own_name().span.start) else { continue };
+                let Some((_, id)) =
+                    mentions.iter().find(|(at, _)| *at == table.own_name().span.start)
+                else {
+                    continue;
+                };
                 for edit in self.edits(&names, table, self.catalog.relations.get(id)?, style) {
                     edits.extend(Some(edit).filter(|edit| !edits.contains(edit)));
                 }
             }
             edited(self.text, edits)
         };
-        let is_function = |input: &&BoundInput| self.catalog.relations.get(&input.id).is_some_and(|found| found.function.is_some());
-        let functions = DependencyNames(self.inputs.0.iter().filter(is_function).cloned().collect());
-        let is_equivalent = |text: &String| self.plan(text, functions).is_some_and(|(other, _)| other == plan);
+        let is_function = |input: &&BoundInput| {
+            self.catalog.relations.get(&input.id).is_some_and(|found| found.function.is_some())
+        };
+        let functions =
+            DependencyNames(self.inputs.0.iter().filter(is_function).cloned().collect());
+        let is_equivalent =
+            |text: &String| self.plan(text, functions).is_some_and(|(other, _)| other == plan);
         print(ColumnStyle::Renamed).filter(is_equivalent).or_else(|| print(ColumnStyle::Subquery))
     }
 
@@ -242,21 +326,29 @@ impl DefinitionPrinter<'_> {
     fn type_edits(&self) -> Vec<TextEdit> {
         let tokens = super::deploy::tokens(self.text);
         let text = |at: usize| match tokens.get(at) {
-            Some((sqlparser::tokenizer::Token::Word(word), _)) => crate::parse::fold(&word.value, word.quote_style.is_some()),
+            Some((sqlparser::tokenizer::Token::Word(word), _)) => {
+                crate::parse::fold(&word.value, word.quote_style.is_some())
+            }
             other => other.map(|(token, _)| token.to_string()).unwrap_or_default(),
         };
         let edit = |first: usize| {
             let last = if text(first + 1) == "." { first + 2 } else { first };
-            let is_in_cast = text(first - 1) == "::" || text(first - 1) == "as" && matches!(&*text(last + 1), ")" | "[");
+            let is_in_cast = text(first - 1) == "::"
+                || text(first - 1) == "as" && matches!(&*text(last + 1), ")" | "[");
             // A typed literal, or an item of a column definition list.
             let follows_name = matches!(&tokens[first - 1].0, sqlparser::tokenizer::Token::Word(_))
                 && matches!(&*text(first.wrapping_sub(2)), "(" | ",")
                 && !matches!(&*text(first - 1), "select" | "distinct" | "not");
-            let is_cast = is_in_cast || text(last + 1).starts_with('\'') || follows_name && first != last;
-            let input =
-                self.inputs.0.iter().find(|input| is_cast && input.name == text(last) && (first == last || input.schema == text(first)))?;
+            let is_cast =
+                is_in_cast || text(last + 1).starts_with('\'') || follows_name && first != last;
+            let input = self.inputs.0.iter().find(|input| {
+                is_cast
+                    && input.name == text(last)
+                    && (first == last || input.schema == text(first))
+            })?;
             let now = self.catalog.relations.get(&input.id).filter(|now| {
-                now.kind == eddyline_protocol::RelationKind::Type && (now.schema_name != input.schema || now.name != input.name)
+                now.kind == eddyline_protocol::RelationKind::Type
+                    && (now.schema_name != input.schema || now.name != input.name)
             })?;
             Some((tokens[first].1.start..tokens[last].1.end, now.qualified_name()))
         };
@@ -264,34 +356,71 @@ impl DefinitionPrinter<'_> {
     }
 
     /// The name that must stand for a written one; `None` if that is still right.
-    fn new_name(&self, written: &[Ident], relation: &Relation, common_tables: &[String]) -> Option<String> {
-        let is_same = written.iter().rev().zip([&relation.name, &relation.schema_name]).all(|(part, now)| folded(part) == *now);
+    fn new_name(
+        &self,
+        written: &[Ident],
+        relation: &Relation,
+        common_tables: &[String],
+    ) -> Option<String> {
+        let is_same = written
+            .iter()
+            .rev()
+            .zip([&relation.name, &relation.schema_name])
+            .all(|(part, now)| folded(part) == *now);
         match written.len() == 1 && self.is_on_path(relation) {
             true if is_same => None,
-            true if !common_tables.contains(&relation.name) => Some(crate::bind::names::quoted(&relation.name)),
+            true if !common_tables.contains(&relation.name) => {
+                Some(crate::bind::names::quoted(&relation.name))
+            }
             _ => (written.len() == 1 || !is_same).then(|| relation.qualified_name()),
         }
     }
 
-    fn edits(&self, names: &QueryNames, table: &TableMention, relation: &Relation, style: ColumnStyle) -> Vec<TextEdit> {
+    fn edits(
+        &self,
+        names: &QueryNames,
+        table: &TableMention,
+        relation: &Relation,
+        style: ColumnStyle,
+    ) -> Vec<TextEdit> {
         let positions = TextPositions::new(self.text);
         let name = bytes_of(&positions, &table.name);
-        let start = table.function.as_ref().map_or(name.start, |function| bytes_of(&positions, function).start);
+        let start = table
+            .function
+            .as_ref()
+            .map_or(name.start, |function| bytes_of(&positions, function).start);
         let has_parentheses = table.function.is_some() || table.is_lookup;
-        let end = if has_parentheses { start + through_parenthesis(&self.text[start..], 0) } else { name.end };
+        let end = if has_parentheses {
+            start + through_parenthesis(&self.text[start..], 0)
+        } else {
+            name.end
+        };
         let columns = self.inputs.columns_of(relation);
         let is_changed = columns != BoundInput::of(relation, None).columns;
         let is_wrapped = is_changed && style == ColumnStyle::Subquery;
         let aliased = |old: &str, new: &str| {
-            if old == new { quote_ident(new).into() } else { format!("{} AS {}", quote_ident(new), quote_ident(old)) }
+            if old == new {
+                quote_ident(new).into()
+            } else {
+                format!("{} AS {}", quote_ident(new), quote_ident(old))
+            }
         };
-        let mut items: Vec<String> = columns.iter().map(|(old, at)| aliased(old, &relation.columns[*at].name)).collect();
+        let mut items: Vec<String> =
+            columns.iter().map(|(old, at)| aliased(old, &relation.columns[*at].name)).collect();
         if let Some(function) = table.function.as_ref().and_then(|function| function.last()) {
             items.extend(
-                if folded(function) == "history" { ["valid_from", "valid_to"] } else { ["window_start", "window_end"] }.map(String::from),
+                if folded(function) == "history" {
+                    ["valid_from", "valid_to"]
+                } else {
+                    ["window_start", "window_end"]
+                }
+                .map(String::from),
             );
         }
-        let mut edits = Vec::from_iter(self.new_name(&table.name, relation, &names.common_tables).map(|new| (name.clone(), new)));
+        let mut edits = Vec::from_iter(
+            self.new_name(&table.name, relation, &names.common_tables)
+                .map(|new| (name.clone(), new)),
+        );
         for reference in &names.references {
             let (qualifier, column) = reference.split_at(reference.len() - 1);
             let range = bytes_of(&positions, column);
@@ -299,30 +428,55 @@ impl DefinitionPrinter<'_> {
             if is_argument && !qualifier.is_empty() {
                 edits.push((bytes_of(&positions, qualifier), quote_ident(&relation.name).into()));
             }
-            let may_be_own =
-                !is_wrapped && range.end != name.end && qualifier.last().is_none_or(|of| folded(of) == folded(table.qualifier()));
-            let found = columns.iter().find(|(old, at)| *old == folded(&column[0]) && *old != relation.columns[*at].name);
+            let may_be_own = !is_wrapped
+                && range.end != name.end
+                && qualifier.last().is_none_or(|of| folded(of) == folded(table.qualifier()));
+            let found = columns
+                .iter()
+                .find(|(old, at)| *old == folded(&column[0]) && *old != relation.columns[*at].name);
             if let Some((old, at)) = found.filter(|_| is_argument || may_be_own) {
                 let new = &relation.columns[*at].name;
-                edits.push((range, aliased(if names.bare_items.contains(&column[0].span) { old } else { new }, new)));
+                edits.push((
+                    range,
+                    aliased(
+                        if names.bare_items.contains(&column[0].span) { old } else { new },
+                        new,
+                    ),
+                ));
             }
         }
-        for (star, qualifier, is_written) in names.stars.iter().filter(|_| is_changed && !is_wrapped) {
+        for (star, qualifier, is_written) in
+            names.stars.iter().filter(|_| is_changed && !is_wrapped)
+        {
             if folded(qualifier) == folded(table.qualifier()) {
-                let separator = if *is_written { format!(", {qualifier}.") } else { ", ".to_owned() };
-                edits.push((positions.byte_of(star.start)..positions.byte_of(star.end), items.join(&separator)));
+                let separator =
+                    if *is_written { format!(", {qualifier}.") } else { ", ".to_owned() };
+                edits.push((
+                    positions.byte_of(star.start)..positions.byte_of(star.end),
+                    items.join(&separator),
+                ));
             }
         }
         if is_wrapped {
-            edits.extend([(start..start, format!("(SELECT {} FROM ", items.join(", "))), (end..end, ")".to_owned())]);
+            edits.extend([
+                (start..start, format!("(SELECT {} FROM ", items.join(", "))),
+                (end..end, ")".to_owned()),
+            ]);
         }
-        let then = self.inputs.0.iter().find(|input| input.id == relation.id).map_or(&relation.schema_name, |input| &input.schema);
+        let then = self
+            .inputs
+            .0
+            .iter()
+            .find(|input| input.id == relation.id)
+            .map_or(&relation.schema_name, |input| &input.schema);
         if table.alias.is_none() && (is_wrapped || folded(table.own_name()) != relation.name) {
             edits.push((end..end, format!(" AS {}", table.own_name())));
             // Neither `TABLE name` nor `schema.name.column` works with an alias.
             let keyword = super::deploy::tokens(&self.text[..start]).pop().map(|(_, bytes)| bytes);
             edits.extend(
-                keyword.filter(|at| self.text[at.clone()].eq_ignore_ascii_case("table")).map(|at| (at, "SELECT * FROM".to_owned())),
+                keyword
+                    .filter(|at| self.text[at.clone()].eq_ignore_ascii_case("table"))
+                    .map(|at| (at, "SELECT * FROM".to_owned())),
             );
             for reference in &names.references {
                 if let [.., schema, of, _] = reference.as_slice()
@@ -330,7 +484,11 @@ impl DefinitionPrinter<'_> {
                     && folded(of) == folded(table.own_name())
                     && !(start..end).contains(&positions.byte_of(of.span.start))
                 {
-                    edits.push((positions.byte_of(reference[0].span.start)..positions.byte_of(of.span.start), String::new()));
+                    edits.push((
+                        positions.byte_of(reference[0].span.start)
+                            ..positions.byte_of(of.span.start),
+                        String::new(),
+                    ));
                 }
             }
         } else if *then != relation.schema_name {
@@ -340,7 +498,10 @@ impl DefinitionPrinter<'_> {
                     && folded(of) == relation.name
                     && !(start..end).contains(&positions.byte_of(of.span.start))
                 {
-                    edits.push((bytes_of(&positions, std::slice::from_ref(schema)), quote_ident(&relation.schema_name).into()));
+                    edits.push((
+                        bytes_of(&positions, std::slice::from_ref(schema)),
+                        quote_ident(&relation.schema_name).into(),
+                    ));
                 }
             }
         }
@@ -351,22 +512,43 @@ impl DefinitionPrinter<'_> {
     fn definition(&self, relation: &Relation, query: &str) -> Option<String> {
         let text = &relation.definition;
         let parsed = parse(text).ok()?.into_iter().next()?;
-        let mut edits = Vec::from_iter(parsed.text.rfind(self.text).map(|at| (at..at + self.text.len(), query.to_owned())));
+        let mut edits = Vec::from_iter(
+            parsed.text.rfind(self.text).map(|at| (at..at + self.text.len(), query.to_owned())),
+        );
         let StatementTree::Create(sink) = &parsed.tree else { return edited(text, edits) };
-        let renamed = |name: &[Ident], of: &Relation| self.new_name(name, of, &[]).map(|new| (bytes_of(&parsed.positions, name), new));
+        let renamed = |name: &[Ident], of: &Relation| {
+            self.new_name(name, of, &[]).map(|new| (bytes_of(&parsed.positions, name), new))
+        };
         if let Some(name) = sink.from.as_ref().map(idents) {
-            let input = self.catalog.relations.get(&self.plan(self.text, self.inputs.clone())?.1.first()?.1)?;
+            let input = self
+                .catalog
+                .relations
+                .get(&self.plan(self.text, self.inputs.clone())?.1.first()?.1)?;
             let range = bytes_of(&parsed.positions, &name);
             let keyword = text[..range.start].to_ascii_lowercase().rfind("from")?;
-            let has_all_columns = self.inputs.columns_of(input) == BoundInput::of(input, None).columns;
-            edits = if has_all_columns { Vec::from_iter(renamed(&name, input)) } else { vec![(keyword..range.end, format!("AS {query}"))] };
+            let has_all_columns =
+                self.inputs.columns_of(input) == BoundInput::of(input, None).columns;
+            edits = if has_all_columns {
+                Vec::from_iter(renamed(&name, input))
+            } else {
+                vec![(keyword..range.end, format!("AS {query}"))]
+            };
         }
-        if let Some(((name, listed), (table, columns))) = sink.into.as_ref().zip(relation.spec.as_ref()?.target_table()) {
+        if let Some(((name, listed), (table, columns))) =
+            sink.into.as_ref().zip(relation.spec.as_ref()?.target_table())
+        {
             let table = self.catalog.relations.get(&table)?;
             let end = bytes_of(&parsed.positions, &idents(name)).end;
             edits.extend(renamed(&idents(name), table));
-            if listed.iter().zip(&columns).any(|(listed, at)| listed.name != table.columns[*at].name) {
-                edits.push((end..end + through_parenthesis(&text[end..], 0), format!(" ({})", table.column_list(&columns))));
+            if listed
+                .iter()
+                .zip(&columns)
+                .any(|(listed, at)| listed.name != table.columns[*at].name)
+            {
+                edits.push((
+                    end..end + through_parenthesis(&text[end..], 0),
+                    format!(" ({})", table.column_list(&columns)),
+                ));
             }
         }
         edited(text, edits)

@@ -10,19 +10,28 @@ use eddyline_types::{Error, Result, SqlState};
 
 pub(crate) fn bind(binder: &Binder<'_>, tree: &DatabaseTree) -> Result<BoundStatement> {
     let catalog = binder.context.catalog;
-    let skipped = |tag: &str, notice: String| Ok(DdlStatement { notices: vec![notice], ..DdlStatement::new(tag, Vec::new()) }.into());
+    let skipped = |tag: &str, notice: String| {
+        Ok(DdlStatement { notices: vec![notice], ..DdlStatement::new(tag, Vec::new()) }.into())
+    };
     match tree {
         DatabaseTree::Create { name, if_not_exists: true, .. } if catalog.has_database(name) => {
             skipped("CREATE DATABASE", format!("database \"{name}\" already exists, skipping"))
         }
         DatabaseTree::Create { owner: Some(owner), .. }
-            if owner != ROOT && owner != binder.context.user && !catalog.roles.contains_key(owner) =>
+            if owner != ROOT
+                && owner != binder.context.user
+                && !catalog.roles.contains_key(owner) =>
         {
             Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("role \"{owner}\" does not exist")))
         }
         DatabaseTree::Create { name, owner, .. } => {
             let owner = owner.clone().unwrap_or_else(|| binder.context.user.to_owned());
-            Ok(DdlStatement::of_change("CREATE DATABASE", CatalogChange::CreateDatabase { name: name.clone(), owner }, false).into())
+            Ok(DdlStatement::of_change(
+                "CREATE DATABASE",
+                CatalogChange::CreateDatabase { name: name.clone(), owner },
+                false,
+            )
+            .into())
         }
         DatabaseTree::Drop { name, .. } if name == binder.context.database => {
             Err(Error::user(SqlState::OBJECT_IN_USE, "cannot drop the currently open database"))
@@ -37,6 +46,9 @@ pub(crate) fn bind(binder: &Binder<'_>, tree: &DatabaseTree) -> Result<BoundStat
         DatabaseTree::Drop { name, if_exists: true, .. } => {
             skipped("DROP DATABASE", format!("database \"{name}\" does not exist, skipping"))
         }
-        DatabaseTree::Drop { name, .. } => Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{name}\" does not exist"))),
+        DatabaseTree::Drop { name, .. } => Err(Error::user(
+            SqlState::INVALID_CATALOG_NAME,
+            format!("database \"{name}\" does not exist"),
+        )),
     }
 }

@@ -16,25 +16,40 @@ use sqlparser::tokenizer::Token;
 use std::sync::Arc;
 
 /// The steps and notices that go before the replacement or creation of `old`. `reads` are the dependencies of `new`.
-pub(super) fn follow_replacement(binder: &Binder<'_>, old: &Relation, new: &FunctionDef, reads: &[ObjectId]) -> Result<DdlStatement> {
+pub(super) fn follow_replacement(
+    binder: &Binder<'_>,
+    old: &Relation,
+    new: &FunctionDef,
+    reads: &[ObjectId],
+) -> Result<DdlStatement> {
     let before = binder.context.catalog;
     let is_procedural = |function: &FunctionDef| function.procedural.is_some();
     let functions = |ids: &[ObjectId]| {
         Vec::from_iter(
-            ids.iter().filter_map(|id| before.relations.get(id)).filter_map(|of| Some((&*of.schema_name, of.function.as_ref()?))),
+            ids.iter()
+                .filter_map(|id| before.relations.get(id))
+                .filter_map(|of| Some((&*of.schema_name, of.function.as_ref()?))),
         )
     };
     let mut after = before.clone();
-    after.relations.insert(old.id, Arc::new(Relation { function: Some(new.clone()), ..old.clone() }));
+    after
+        .relations
+        .insert(old.id, Arc::new(Relation { function: Some(new.clone()), ..old.clone() }));
     let dependents = before.with_dependents([old.id]);
-    let domains = Vec::from_iter(dependents.iter().filter_map(|id| before.relations.get(id)).filter(|of| of.kind == RelationKind::Type));
+    let domains = Vec::from_iter(
+        dependents
+            .iter()
+            .filter_map(|id| before.relations.get(id))
+            .filter(|of| of.kind == RelationKind::Type),
+    );
     let mut callers = FunctionCallers {
         binder,
         replaced: old,
         after,
         changed: [functions(&dependents), vec![(&*old.schema_name, new)]].concat(),
         domains: domains.clone(),
-        is_inlined: !is_procedural(new) && !functions(reads).iter().any(|(_, function)| is_procedural(function)),
+        is_inlined: !is_procedural(new)
+            && !functions(reads).iter().any(|(_, function)| is_procedural(function)),
         notices: Vec::new(),
     };
     // A cast has the constraints of its domain.
@@ -48,8 +63,13 @@ pub(super) fn follow_replacement(binder: &Binder<'_>, old: &Relation, new: &Func
         rewritten.extend(Some(callers.follow(relation)?).filter(|now| *now != **relation));
     }
     let schemas = [&old.schema_name; 2].map(String::clone);
-    let step = (!rewritten.is_empty()).then(|| DdlStep::Change(CatalogChange::Relocate { rewritten, schemas, moved: Some(Vec::new()) }));
-    Ok(DdlStatement { notices: callers.notices, ..DdlStatement::new("CREATE FUNCTION", Vec::from_iter(step)) })
+    let step = (!rewritten.is_empty()).then(|| {
+        DdlStep::Change(CatalogChange::Relocate { rewritten, schemas, moved: Some(Vec::new()) })
+    });
+    Ok(DdlStatement {
+        notices: callers.notices,
+        ..DdlStatement::new("CREATE FUNCTION", Vec::from_iter(step))
+    })
 }
 
 struct FunctionCallers<'a> {
@@ -84,16 +104,28 @@ fn argument_count<'t>(tokens: impl Iterator<Item = &'t Token>) -> usize {
 }
 
 /// Whether an expression of a relation calls one of some functions, which come with their schemas, or casts to one of some domains.
-fn uses(text: &str, of: &Relation, catalog: &Catalog, functions: &[(&str, &FunctionDef)], domains: &[&Arc<Relation>]) -> bool {
+fn uses(
+    text: &str,
+    of: &Relation,
+    catalog: &Catalog,
+    functions: &[(&str, &FunctionDef)],
+    domains: &[&Arc<Relation>],
+) -> bool {
     let tokens = deploy::tokens(&qualify::qualified(text, catalog, Some(of), &[]));
     let is_named = |token: &Token, name: &str| matches!(token, Token::Word(word) if fold(&word.value, word.quote_style.is_some()) == name);
     (0..tokens.len()).any(|at| {
-        let [(schema, _), (Token::Period, _), (name, _), rest @ ..] = &tokens[at..] else { return false };
+        let [(schema, _), (Token::Period, _), (name, _), rest @ ..] = &tokens[at..] else {
+            return false;
+        };
         let [(Token::LParen, _), rest @ ..] = rest else {
-            return domains.iter().any(|domain| is_named(schema, &domain.schema_name) && is_named(name, &domain.name));
+            return domains.iter().any(|domain| {
+                is_named(schema, &domain.schema_name) && is_named(name, &domain.name)
+            });
         };
         let count = argument_count(rest.iter().map(|(token, _)| token));
-        functions.iter().any(|(own, function)| is_named(schema, own) && is_named(name, &function.name) && function.takes(count))
+        functions.iter().any(|(own, function)| {
+            is_named(schema, own) && is_named(name, &function.name) && function.takes(count)
+        })
     })
 }
 
@@ -104,40 +136,66 @@ fn may_name(text: &str, name: &str) -> bool {
 
 fn index_expressions(of: &Relation) -> impl Iterator<Item = &String> {
     of.index.iter().flat_map(|index| {
-        let keys = index.details.keys.iter().filter_map(|key| if let KeyPart::Expression(expr) = &key.value { Some(expr) } else { None });
+        let keys = index.details.keys.iter().filter_map(|key| {
+            if let KeyPart::Expression(expr) = &key.value { Some(expr) } else { None }
+        });
         keys.chain(&index.details.predicate).map(|expr| &expr.sql)
     })
 }
 
 /// A notice for each relation that stays although it calls a dropped function. PostgreSQL refuses such a DROP, but our releases did not.
 pub(super) fn remaining_callers(catalog: &Catalog, dropped: &[Arc<Relation>]) -> Vec<String> {
-    let functions = Vec::from_iter(dropped.iter().filter_map(|of| Some((&*of.schema_name, of.function.as_ref()?))));
+    let functions = Vec::from_iter(
+        dropped.iter().filter_map(|of| Some((&*of.schema_name, of.function.as_ref()?))),
+    );
     if functions.is_empty() {
         return Vec::new();
     }
     let calls = |of: &Relation| {
-        let columns = of.columns.iter().flat_map(|column| column.generated.iter().chain(&column.default));
+        let columns =
+            of.columns.iter().flat_map(|column| column.generated.iter().chain(&column.default));
         let checks = of.rules.checks.iter().map(|check| &check.condition.sql);
-        columns.chain(checks).chain(index_expressions(of)).any(|text| uses(text, of, catalog, &functions, &[]))
+        columns
+            .chain(checks)
+            .chain(index_expressions(of))
+            .any(|text| uses(text, of, catalog, &functions, &[]))
     };
-    let callers = catalog.relations.values().filter(|of| calls(of) && dropped.iter().all(|other| other.id != of.id));
+    let callers = catalog
+        .relations
+        .values()
+        .filter(|of| calls(of) && dropped.iter().all(|other| other.id != of.id));
     let consequence = "writes or a restore of its dump will fail until that exists again";
-    callers.map(|of| format!("{} \"{}\" calls a dropped function: {consequence}", of.kind.name(), of.name)).collect()
+    callers
+        .map(|of| {
+            format!("{} \"{}\" calls a dropped function: {consequence}", of.kind.name(), of.name)
+        })
+        .collect()
 }
 
 impl FunctionCallers<'_> {
     /// Whether an expression calls a changed function. Fails if it no longer could.
-    fn is_affected(&self, text: &str, of: &Relation, what: std::fmt::Arguments<'_>) -> Result<bool> {
-        if self.domains.is_empty() && !self.changed.iter().any(|(_, function)| may_name(text, &function.name)) {
+    fn is_affected(
+        &self,
+        text: &str,
+        of: &Relation,
+        what: std::fmt::Arguments<'_>,
+    ) -> Result<bool> {
+        if self.domains.is_empty()
+            && !self.changed.iter().any(|(_, function)| may_name(text, &function.name))
+        {
             return Ok(false);
         }
         // A new function must not capture the calls of another.
         let text = &qualify::qualified(text, self.binder.context.catalog, Some(of), &[]);
         let is_affected = uses(text, of, &self.after, &self.changed, &self.domains);
         if is_affected && !self.is_inlined {
-            let message = format!("cannot replace function {} because other objects depend on it", self.replaced.name);
-            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
-                .with_detail(format!("{what} calls it, and can only call functions that are written in SQL.")));
+            let message = format!(
+                "cannot replace function {} because other objects depend on it",
+                self.replaced.name
+            );
+            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_detail(format!(
+                "{what} calls it, and can only call functions that are written in SQL."
+            )));
         }
         Ok(is_affected)
     }
@@ -147,8 +205,13 @@ impl FunctionCallers<'_> {
         self.recompile(&mut now.rules.checks, was)?;
         for column in &mut now.columns {
             if let Some(text) = &column.generated
-                && self.is_affected(text, was, format_args!("Column {} of {}", column.name, was.name))?
-                && let Err(error) = self.bind_for(was, |binder| crate::stream::table::check_generated(binder, was))
+                && self.is_affected(
+                    text,
+                    was,
+                    format_args!("Column {} of {}", column.name, was.name),
+                )?
+                && let Err(error) =
+                    self.bind_for(was, |binder| crate::stream::table::check_generated(binder, was))
             {
                 let (column, table) = (&column.name, &was.name);
                 self.notices.push(format!(
@@ -160,7 +223,10 @@ impl FunctionCallers<'_> {
         }
         for text in index_expressions(was) {
             if self.is_affected(text, was, format_args!("Index {}", was.name))? {
-                self.notices.push(format!("index \"{}\" keeps the previous definition until it is created again", was.name));
+                self.notices.push(format!(
+                    "index \"{}\" keeps the previous definition until it is created again",
+                    was.name
+                ));
                 break;
             }
         }
@@ -169,7 +235,8 @@ impl FunctionCallers<'_> {
 
     fn follow_type(&mut self, column: &mut ColumnDef, of: &Relation) -> Result<()> {
         column.domain.iter_mut().try_for_each(|domain| self.follow_domain(domain, of))?;
-        let mut fields = column.declared.iter_mut().flat_map(|declared| &mut Arc::make_mut(declared).fields);
+        let mut fields =
+            column.declared.iter_mut().flat_map(|declared| &mut Arc::make_mut(declared).fields);
         fields.try_for_each(|field| self.follow_type(field, of))
     }
 
@@ -181,7 +248,11 @@ impl FunctionCallers<'_> {
             return Ok(());
         }
         let domain = Arc::make_mut(domain);
-        own.columns = Vec::from_iter(own.as_domain().map(|(_, base)| ColumnDef { name: "value".into(), hidden: false, ..base }));
+        own.columns = Vec::from_iter(own.as_domain().map(|(_, base)| ColumnDef {
+            name: "value".into(),
+            hidden: false,
+            ..base
+        }));
         self.recompile(&mut domain.checks, &own)?;
         domain.parent.iter_mut().try_for_each(|parent| self.follow_domain(parent, of))
     }
@@ -189,19 +260,33 @@ impl FunctionCallers<'_> {
     /// An expression's privileges were checked when it was created, and it cannot read a relation.
     fn bind_for<T>(&self, of: &Relation, bind: impl FnOnce(&Binder<'_>) -> Result<T>) -> Result<T> {
         let path = stored_names::search_path(&of.schema_name, None);
-        let context = BindContext { catalog: &self.after, search_path: &path, user: ROOT, ..self.binder.context };
+        let context = BindContext {
+            catalog: &self.after,
+            search_path: &path,
+            user: ROOT,
+            ..self.binder.context
+        };
         bind(&Binder::new(self.binder.parsed, &context, &[], false))
     }
 
     /// As in PostgreSQL, existing rows are not checked again.
     fn recompile(&mut self, checks: &mut [CheckConstraint], of: &Relation) -> Result<()> {
         for CheckConstraint { name, condition, .. } in checks {
-            if !self.is_affected(&condition.sql, of, format_args!("Constraint {name} on {}", of.name))? {
+            if !self.is_affected(
+                &condition.sql,
+                of,
+                format_args!("Constraint {name} on {}", of.name),
+            )? {
                 continue;
             }
-            match self.bind_for(of, |binder| dml::row_condition(binder, of, &dml::parse_expr(&condition.sql)?, "CHECK")) {
+            match self.bind_for(of, |binder| {
+                dml::row_condition(binder, of, &dml::parse_expr(&condition.sql)?, "CHECK")
+            }) {
                 Ok(new) => (condition.expr, condition.columns) = (new.expr, new.columns),
-                Err(error) => self.notices.push(format!("constraint \"{name}\" keeps the previous definition: {}", error.message())),
+                Err(error) => self.notices.push(format!(
+                    "constraint \"{name}\" keeps the previous definition: {}",
+                    error.message()
+                )),
             }
         }
         Ok(())

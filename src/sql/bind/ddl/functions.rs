@@ -27,7 +27,10 @@ fn signature(name: &str, arguments: &[ArgumentDef]) -> String {
     format!("{name}({})", types.join(", "))
 }
 
-pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> Result<BoundStatement> {
+pub(crate) fn bind_create(
+    binder: &Binder<'_>,
+    create: &ast::CreateFunction,
+) -> Result<BoundStatement> {
     let name = binder.qualified(&create.name)?.name;
     self::create(binder, &create.name, defined(binder, name, create)?, create.or_replace, false)
 }
@@ -43,66 +46,112 @@ pub(super) fn create(
     let name_with = |arguments: &[ArgumentDef]| {
         let mut place = name.clone();
         place.0.pop();
-        place.0.push(ast::ObjectNamePart::Identifier(Ident::with_quote('"', signature(&function.name, arguments))));
+        place.0.push(ast::ObjectNamePart::Identifier(Ident::with_quote(
+            '"',
+            signature(&function.name, arguments),
+        )));
         place
     };
     let place = name_with(&function.arguments);
     // Earlier releases named a `json` argument `jsonb`.
-    let earlier = function.arguments.iter().map(|a| ArgumentDef { data_type: legacy_storage(&a.data_type), ..a.clone() });
-    let existing =
-        binder.relation(&place).or_else(|_| binder.relation(&name_with(&Vec::from_iter(earlier)))).ok().filter(|r| r.function.is_some());
+    let earlier = function
+        .arguments
+        .iter()
+        .map(|a| ArgumentDef { data_type: legacy_storage(&a.data_type), ..a.clone() });
+    let existing = binder
+        .relation(&place)
+        .or_else(|_| binder.relation(&name_with(&Vec::from_iter(earlier))))
+        .ok()
+        .filter(|r| r.function.is_some());
     let schema = binder.qualified(name)?.schema;
-    let planned = checked(binder, &binder.resolvable(&function, schema.as_deref().unwrap_or(DEFAULT_SCHEMA)))?;
+    let planned = checked(
+        binder,
+        &binder.resolvable(&function, schema.as_deref().unwrap_or(DEFAULT_SCHEMA)),
+    )?;
     if let Some(existing) = &existing
         && or_replace
     {
-        let is_aggregate = |of: &FunctionDef| of.procedural.as_ref().is_some_and(|definition| definition.is_aggregate);
+        let is_aggregate = |of: &FunctionDef| {
+            of.procedural.as_ref().is_some_and(|definition| definition.is_aggregate)
+        };
         if existing.function.as_ref().is_some_and(is_aggregate) != is_aggregate(&function) {
-            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "cannot change routine kind").with_hint("Drop it first."));
+            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "cannot change routine kind")
+                .with_hint("Drop it first."));
         }
-        let mut ddl = super::function_callers::follow_replacement(binder, existing, &function, &planned)?;
+        let mut ddl =
+            super::function_callers::follow_replacement(binder, existing, &function, &planned)?;
         // A replacement keeps the owner, the privileges and the name. Only one of an earlier release may need a new name.
-        let is_shared =
-            existing.owner != binder.context.user || binder.context.catalog.grants.contains_key(&PrivilegeObject::Relation(existing.id));
+        let is_shared = existing.owner != binder.context.user
+            || binder.context.catalog.grants.contains_key(&PrivilegeObject::Relation(existing.id));
         if is_shared
             || existing.name == signature(&function.name, &function.arguments)
             || binder.context.catalog.dependents(existing.id).next().is_some()
         {
-            ddl.steps.extend(super::replace::bind_replace(binder, RelationKind::Function, existing)?.into_steps());
+            ddl.steps.extend(
+                super::replace::bind_replace(binder, RelationKind::Function, existing)?
+                    .into_steps(),
+            );
             return Ok(ddl.into());
         }
-        let dropped = drop::with_dependents(binder, RelationKind::Function, std::slice::from_ref(existing), Vec::new(), false)?;
+        let dropped = drop::with_dependents(
+            binder,
+            RelationKind::Function,
+            std::slice::from_ref(existing),
+            Vec::new(),
+            false,
+        )?;
         let catalog = super::replace::catalog_without(binder.context.catalog, &[existing.id]);
         ddl.steps.extend(dropped.into_steps());
-        ddl.steps.extend(create(&binder.in_catalog(&catalog), name, function, false, false)?.into_steps());
+        ddl.steps.extend(
+            create(&binder.in_catalog(&catalog), name, function, false, false)?.into_steps(),
+        );
         return Ok(ddl.into());
     }
     let mut relation = match binder.new_named(&place, RelationKind::Function, if_not_exists) {
         Ok(Ok(relation)) => relation,
         Ok(Err(bound)) => return Ok(bound),
         Err(e) if e.sqlstate() == SqlState::DUPLICATE_TABLE => {
-            let message = format!("function \"{}\" already exists with same argument types", function.name);
+            let message =
+                format!("function \"{}\" already exists with same argument types", function.name);
             return Err(Error::user(SqlState::DUPLICATE_FUNCTION, message));
         }
         Err(e) => return Err(e),
     };
-    let counts = |f: &FunctionDef| (0..=f.arguments.len()).filter(|n| f.takes(*n)).collect::<Vec<_>>();
+    let counts =
+        |f: &FunctionDef| (0..=f.arguments.len()).filter(|n| f.takes(*n)).collect::<Vec<_>>();
     let is_like = |r: &&Arc<Relation>| {
-        let other = r.function.as_ref().filter(|f| f.name == function.name && r.schema_name == relation.schema_name);
+        let other = r
+            .function
+            .as_ref()
+            .filter(|f| f.name == function.name && r.schema_name == relation.schema_name);
         other.is_some_and(|f| counts(f).iter().any(|n| function.takes(*n)))
     };
     if let Some(like) = binder.context.catalog.relations.values().find(is_like) {
-        let message = format!("{} takes the same number of arguments; overloading by argument type is not supported", like.name);
+        let message = format!(
+            "{} takes the same number of arguments; overloading by argument type is not supported",
+            like.name
+        );
         return Err(Error::unsupported(message).with_hint("Give it another name."));
     }
-    if planned.iter().any(|id| binder.context.catalog.relations.get(id).is_some_and(|r| r.is_temporary())) {
+    if planned
+        .iter()
+        .any(|id| binder.context.catalog.relations.get(id).is_some_and(|r| r.is_temporary()))
+    {
         return Err(Error::unsupported("functions must not use temporary tables"));
     }
     // Tables may still call a dropped function of this name.
-    let mut callers = super::function_callers::follow_replacement(binder, &relation, &function, &planned)?;
+    let mut callers =
+        super::function_callers::follow_replacement(binder, &relation, &function, &planned)?;
     relation.depends_on = planned;
     relation.function = Some(function);
-    let create = CreateRelation { relation, graph: None, exists: false, if_not_exists: false, notices: Vec::new(), sequences: Vec::new() };
+    let create = CreateRelation {
+        relation,
+        graph: None,
+        exists: false,
+        if_not_exists: false,
+        notices: Vec::new(),
+        sequences: Vec::new(),
+    };
     if callers.steps.is_empty() {
         return Ok(BoundStatement::CreateRelation(Box::new(create)));
     }
@@ -117,13 +166,15 @@ fn type_of(binder: &Binder<'_>, written: &ast::DataType) -> Result<arrow::dataty
         let nested = binder.declared_type("", written)?;
         let has_enum = nested.declared.is_some_and(|declared| declared.has_enum());
         return if has_enum {
-            Err(Error::unsupported("an enum inside a STRUCT or MAP is not supported here").with_hint(HINT))
+            Err(Error::unsupported("an enum inside a STRUCT or MAP is not supported here")
+                .with_hint(HINT))
         } else {
             Ok(nested.data_type)
         };
     }
-    crate::bind::types::arrow_type(written)
-        .map_err(|error| if error.sqlstate() == SqlState::UNDEFINED_OBJECT { error.with_hint(HINT) } else { error })
+    crate::bind::types::arrow_type(written).map_err(|error| {
+        if error.sqlstate() == SqlState::UNDEFINED_OBJECT { error.with_hint(HINT) } else { error }
+    })
 }
 
 pub(super) fn declared_signature(
@@ -135,15 +186,23 @@ pub(super) fn declared_signature(
     let mut arguments = Vec::new();
     for argument in written {
         if matches!(argument.mode, Some(ast::ArgMode::Out | ast::ArgMode::InOut)) {
-            return Err(Error::unsupported("OUT arguments are not supported").with_hint("Use RETURNS TABLE (column type, ...)."));
+            return Err(Error::unsupported("OUT arguments are not supported")
+                .with_hint("Use RETURNS TABLE (column type, ...)."));
         }
         let data_type = type_of(binder, &argument.data_type)?;
-        if argument.default_expr.is_none() && arguments.last().is_some_and(|a: &ArgumentDef| a.default.is_some()) {
-            return Err(invalid_definition("input parameters after one with a default value must also have defaults"));
+        if argument.default_expr.is_none()
+            && arguments.last().is_some_and(|a: &ArgumentDef| a.default.is_some())
+        {
+            return Err(invalid_definition(
+                "input parameters after one with a default value must also have defaults",
+            ));
         }
         let argument_name = argument.name.as_ref().map(|n| fold(&n.value, n.quote_style.is_some()));
         if argument_name.is_some() && arguments.iter().any(|a| a.name == argument_name) {
-            return Err(invalid_definition(format!("parameter name \"{}\" used more than once", argument_name.unwrap_or_default())));
+            return Err(invalid_definition(format!(
+                "parameter name \"{}\" used more than once",
+                argument_name.unwrap_or_default()
+            )));
         }
         let default = argument.default_expr.as_ref().map(ToString::to_string);
         arguments.push(ArgumentDef { name: argument_name, data_type, default });
@@ -151,11 +210,18 @@ pub(super) fn declared_signature(
     let returns = match returns {
         None => return Err(invalid_definition("function result type must be specified")),
         Some(ast::FunctionReturnType::DataType(ast::DataType::Table(Some(columns)))) => {
-            let column = |c: &ast::ColumnDef| Ok((fold(&c.name.value, c.name.quote_style.is_some()), type_of(binder, &c.data_type)?));
+            let column = |c: &ast::ColumnDef| {
+                Ok((
+                    fold(&c.name.value, c.name.quote_style.is_some()),
+                    type_of(binder, &c.data_type)?,
+                ))
+            };
             FunctionReturns::Rows(columns.iter().map(column).collect::<Result<_>>()?)
         }
         Some(ast::FunctionReturnType::DataType(of)) => FunctionReturns::Value(type_of(binder, of)?),
-        Some(ast::FunctionReturnType::SetOf(of)) => FunctionReturns::Rows(vec![(name.to_owned(), type_of(binder, of)?)]),
+        Some(ast::FunctionReturnType::SetOf(of)) => {
+            FunctionReturns::Rows(vec![(name.to_owned(), type_of(binder, of)?)])
+        }
     };
     Ok((arguments, returns))
 }
@@ -168,25 +234,40 @@ fn defined(binder: &Binder<'_>, name: String, create: &ast::CreateFunction) -> R
         None if is_return => {}
         None => return Err(invalid_definition("no language specified")),
         Some(language) => {
-            return Err(Error::unsupported(format!("functions in language {} are not supported", language.value))
-                .with_hint("The languages are sql, javascript and python."));
+            return Err(Error::unsupported(format!(
+                "functions in language {} are not supported",
+                language.value
+            ))
+            .with_hint("The languages are sql, javascript and python."));
         }
     }
     if create.temporary || !create.set_params.is_empty() {
-        return Err(Error::unsupported("temporary functions and functions with SET clauses are not supported"));
+        return Err(Error::unsupported(
+            "temporary functions and functions with SET clauses are not supported",
+        ));
     }
-    let (arguments, returns) = declared_signature(binder, &name, create.args.as_deref().unwrap_or_default(), create.return_type.as_ref())?;
+    let (arguments, returns) = declared_signature(
+        binder,
+        &name,
+        create.args.as_deref().unwrap_or_default(),
+        create.return_type.as_ref(),
+    )?;
     let body = match &create.function_body {
         Some(ast::CreateFunctionBody::Return(expr)) => format!("SELECT {expr}"),
-        Some(ast::CreateFunctionBody::AsBeforeOptions { body: Expr::Value(text), link_symbol: None }) => match &text.value {
+        Some(ast::CreateFunctionBody::AsBeforeOptions {
+            body: Expr::Value(text),
+            link_symbol: None,
+        }) => match &text.value {
             ast::Value::SingleQuotedString(text) => text.clone(),
             ast::Value::DollarQuotedString(text) => text.value.clone(),
             _ => return Err(invalid_definition("function body must be a string constant")),
         },
         _ => return Err(invalid_definition("no function body specified")),
     };
-    let strict =
-        matches!(create.called_on_null, Some(ast::FunctionCalledOnNull::Strict | ast::FunctionCalledOnNull::ReturnsNullOnNullInput));
+    let strict = matches!(
+        create.called_on_null,
+        Some(ast::FunctionCalledOnNull::Strict | ast::FunctionCalledOnNull::ReturnsNullOnNullInput)
+    );
     let function = FunctionDef { name, arguments, returns, body, strict, procedural: None };
     body_of(&function)?;
     Ok(function)
@@ -197,8 +278,14 @@ fn checked(binder: &Binder<'_>, function: &FunctionDef) -> Result<Vec<eddyline_t
     if function.procedural.is_some() {
         return Ok(Vec::new());
     }
-    let inner = Binder { dependencies: binder.dependencies.clone(), ..Binder::new(binder.parsed, &binder.context, &[], false) };
-    let any = function.arguments.iter().map(|a| Ok(TypedExpr::new(null(&a.data_type)?, a.data_type.clone())));
+    let inner = Binder {
+        dependencies: binder.dependencies.clone(),
+        ..Binder::new(binder.parsed, &binder.context, &[], false)
+    };
+    let any = function
+        .arguments
+        .iter()
+        .map(|a| Ok(TypedExpr::new(null(&a.data_type)?, a.data_type.clone())));
     let any = any.collect::<Result<Vec<_>>>()?;
     let declared = match &function.returns {
         FunctionReturns::Value(of) => vec![of],
@@ -208,20 +295,29 @@ fn checked(binder: &Binder<'_>, function: &FunctionDef) -> Result<Vec<eddyline_t
         binder.enter(&FromItem::one_row(), "FROM");
         binder.function_body(function, any.clone())
     });
-    let given = body.map_err(|e| e.context(format!("in function \"{}\"", function.name)))?.0.columns;
+    let given =
+        body.map_err(|e| e.context(format!("in function \"{}\"", function.name)))?.0.columns;
     let mismatch = |detail: String| {
-        let of = if let [one] = declared.as_slice() { pg_types::name(one) } else { "record".into() };
-        invalid_definition(format!("return type mismatch in function declared to return {of}")).with_detail(detail)
+        let of =
+            if let [one] = declared.as_slice() { pg_types::name(one) } else { "record".into() };
+        invalid_definition(format!("return type mismatch in function declared to return {of}"))
+            .with_detail(detail)
     };
     if given.len() != declared.len() {
-        return Err(mismatch(format!("Final statement returns {} columns, not {}.", given.len(), declared.len())));
+        return Err(mismatch(format!(
+            "Final statement returns {} columns, not {}.",
+            given.len(),
+            declared.len()
+        )));
     }
     for (field, wanted) in given.iter().zip(&declared) {
         if !is_assignable(&field.as_written().ty, wanted, false) {
             return Err(mismatch(format!("Actual return type is {}.", pg_types::name(&field.ty))));
         }
     }
-    let is_index = |id: &eddyline_types::ObjectId| binder.context.catalog.relations.get(id).is_some_and(|r| r.index.is_some());
+    let is_index = |id: &eddyline_types::ObjectId| {
+        binder.context.catalog.relations.get(id).is_some_and(|r| r.index.is_some())
+    };
     let reads = inner.reads.borrow().iter().copied().filter(|id| !is_index(id)).collect();
     Ok(reads)
 }
@@ -232,47 +328,90 @@ pub(crate) fn still_binds(binder: &Binder<'_>, function: &FunctionDef) -> bool {
 }
 
 /// Finds a function by name, and by argument types if they are given.
-pub(crate) fn named(binder: &Binder<'_>, name: &ObjectName, types: Option<&[ast::DataType]>) -> Result<Arc<Relation>> {
+pub(crate) fn named(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    types: Option<&[ast::DataType]>,
+) -> Result<Arc<Relation>> {
     let qualified = binder.qualified(name)?;
-    let types = types.map(|types| types.iter().map(|of| type_of(binder, of)).collect::<Result<Vec<_>>>()).transpose()?;
+    let types = types
+        .map(|types| types.iter().map(|of| type_of(binder, of)).collect::<Result<Vec<_>>>())
+        .transpose()?;
     let has_types = |f: &FunctionDef| {
-        types.as_ref().is_none_or(|types| f.arguments.iter().map(|a| legacy_storage(&a.data_type)).eq(types.iter().map(legacy_storage)))
+        types.as_ref().is_none_or(|types| {
+            f.arguments
+                .iter()
+                .map(|a| legacy_storage(&a.data_type))
+                .eq(types.iter().map(legacy_storage))
+        })
     };
-    let found: Vec<&Arc<Relation>> =
-        binder.functions(qualified.schema.as_deref(), &qualified.name).filter(|(_, f)| has_types(f)).map(|(r, _)| r).collect();
+    let found: Vec<&Arc<Relation>> = binder
+        .functions(qualified.schema.as_deref(), &qualified.name)
+        .filter(|(_, f)| has_types(f))
+        .map(|(r, _)| r)
+        .collect();
     let shown = match &types {
-        Some(types) => format!("{}({})", qualified.name, types.iter().map(pg_types::name).collect::<Vec<_>>().join(", ")),
+        Some(types) => format!(
+            "{}({})",
+            qualified.name,
+            types.iter().map(pg_types::name).collect::<Vec<_>>().join(", ")
+        ),
         None => qualified.name.clone(),
     };
     match found.as_slice() {
         [one] => Ok(Arc::clone(one)),
-        [] => Err(Error::user(SqlState::UNDEFINED_FUNCTION, format!("function {shown} does not exist"))),
-        _ => Err(Error::user(SqlState::AMBIGUOUS_FUNCTION, format!("function name \"{shown}\" is not unique"))
-            .with_hint("Specify the argument list to select the function unambiguously.")),
+        [] => Err(Error::user(
+            SqlState::UNDEFINED_FUNCTION,
+            format!("function {shown} does not exist"),
+        )),
+        _ => Err(Error::user(
+            SqlState::AMBIGUOUS_FUNCTION,
+            format!("function name \"{shown}\" is not unique"),
+        )
+        .with_hint("Specify the argument list to select the function unambiguously.")),
     }
 }
 
 pub(crate) fn bind_drop(binder: &Binder<'_>, tree: &ast::DropFunction) -> Result<BoundStatement> {
     let (mut named, mut notices) = (Vec::new(), Vec::new());
     for description in &tree.func_desc {
-        let types: Option<Vec<ast::DataType>> = description.args.as_ref().map(|args| args.iter().map(|a| a.data_type.clone()).collect());
+        let types: Option<Vec<ast::DataType>> = description
+            .args
+            .as_ref()
+            .map(|args| args.iter().map(|a| a.data_type.clone()).collect());
         match self::named(binder, &description.name, types.as_deref()) {
-            Err(e) if tree.if_exists && e.sqlstate() == SqlState::UNDEFINED_FUNCTION => notices.push(format!("{}, skipping", e.message())),
+            Err(e) if tree.if_exists && e.sqlstate() == SqlState::UNDEFINED_FUNCTION => {
+                notices.push(format!("{}, skipping", e.message()))
+            }
             found => named.push(found?),
         }
     }
-    drop::with_dependents(binder, RelationKind::Function, &named, notices, matches!(tree.drop_behavior, Some(ast::DropBehavior::Cascade)))
+    drop::with_dependents(
+        binder,
+        RelationKind::Function,
+        &named,
+        notices,
+        matches!(tree.drop_behavior, Some(ast::DropBehavior::Cascade)),
+    )
 }
 
 impl Binder<'_> {
     /// The functions with a name, in search path order.
-    fn functions<'c>(&'c self, schema: Option<&'c str>, name: &'c str) -> impl Iterator<Item = (&'c Arc<Relation>, &'c FunctionDef)> {
+    fn functions<'c>(
+        &'c self,
+        schema: Option<&'c str>,
+        name: &'c str,
+    ) -> impl Iterator<Item = (&'c Arc<Relation>, &'c FunctionDef)> {
         let schemas: Vec<&str> = match schema {
             Some(schema) => vec![schema],
             None => self.lookup_order(name),
         };
         let all = &self.context.catalog.relations;
-        let named = move || all.values().filter_map(|r| Some((r, r.function.as_ref()?))).filter(move |(_, f)| f.name == name);
+        let named = move || {
+            all.values()
+                .filter_map(|r| Some((r, r.function.as_ref()?)))
+                .filter(move |(_, f)| f.name == name)
+        };
         schemas.into_iter().flat_map(move |s| named().filter(move |(r, _)| r.schema_name == s))
     }
 
@@ -280,23 +419,36 @@ impl Binder<'_> {
     fn resolvable(&self, function: &FunctionDef, schema: &str) -> FunctionDef {
         let mut function = function.clone();
         if function.procedural.is_none() && self.context.search_path.is_empty() {
-            function.body = super::qualify::qualified_in(&function.body, self.context.catalog, schema);
+            function.body =
+                super::qualify::qualified_in(&function.body, self.context.catalog, schema);
         }
         function
     }
 
     /// Resolves a call to a user-defined function, if one matches.
-    pub(crate) fn called(&self, name: &ObjectName, arguments: usize) -> Result<Option<FunctionDef>> {
+    pub(crate) fn called(
+        &self,
+        name: &ObjectName,
+        arguments: usize,
+    ) -> Result<Option<FunctionDef>> {
         let Ok(qualified) = self.qualified(name) else { return Ok(None) };
-        let mut fitting = self.functions(qualified.schema.as_deref(), &qualified.name).filter(|(_, f)| f.takes(arguments));
+        let mut fitting = self
+            .functions(qualified.schema.as_deref(), &qualified.name)
+            .filter(|(_, f)| f.takes(arguments));
         let Some((relation, function)) = fitting.next() else { return Ok(None) };
         let name = &qualified.name;
-        let is_builtin = self.scalar_function(name).is_some() || registry::aggregate(name).is_some() || registry::window(name).is_some();
-        let yields = eddyline_expr::functions::extensions::has_function(name) || eddyline_expr::functions::is_text_search_function(name);
+        let is_builtin = self.scalar_function(name).is_some()
+            || registry::aggregate(name).is_some()
+            || registry::window(name).is_some();
+        let yields = eddyline_expr::functions::extensions::has_function(name)
+            || eddyline_expr::functions::is_text_search_function(name);
         if qualified.schema.is_none() && is_builtin && !yields {
             return Ok(None);
         }
-        self.check_privilege(Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone()))?;
+        self.check_privilege(
+            Privilege::Usage,
+            &PrivilegeObject::Schema(relation.schema_name.clone()),
+        )?;
         self.check_privilege(Privilege::Execute, &PrivilegeObject::Relation(relation.id))?;
         self.reads.borrow_mut().insert(relation.id);
         Ok(Some(self.resolvable(function, &relation.schema_name)))
@@ -305,9 +457,15 @@ impl Binder<'_> {
 
 /// The body of a function as a query.
 pub(crate) fn body_of(function: &FunctionDef) -> Result<Box<Query>> {
-    let mut parsed = parse(&function.body).map_err(|e| e.context(format!("in function \"{}\"", function.name)))?;
-    let refused =
-        || invalid_definition("function body must be a single query").with_hint("Functions that change tables are not supported.");
-    let (Some(StatementTree::Sql(statement)), None) = (parsed.pop().map(|p| p.tree), parsed.pop()) else { return Err(refused()) };
+    let mut parsed = parse(&function.body)
+        .map_err(|e| e.context(format!("in function \"{}\"", function.name)))?;
+    let refused = || {
+        invalid_definition("function body must be a single query")
+            .with_hint("Functions that change tables are not supported.")
+    };
+    let (Some(StatementTree::Sql(statement)), None) = (parsed.pop().map(|p| p.tree), parsed.pop())
+    else {
+        return Err(refused());
+    };
     if let Statement::Query(query) = *statement { Ok(query) } else { Err(refused()) }
 }

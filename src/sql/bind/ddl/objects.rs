@@ -17,7 +17,12 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
     match tree {
         ObjectTree::SetSecret { name, value, replace, if_not_exists } => {
             let (name, value) = (name.clone(), value.clone());
-            Ok(BoundStatement::SetSecret { name, value, replace: *replace, if_not_exists: *if_not_exists })
+            Ok(BoundStatement::SetSecret {
+                name,
+                value,
+                replace: *replace,
+                if_not_exists: *if_not_exists,
+            })
         }
         ObjectTree::CreateConnection { name, options, if_not_exists } => {
             check_secrets(binder, options)?;
@@ -25,57 +30,101 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
             // RisingWave's `type` option is ignored: a connection here is a set of options for any connector.
             options.remove("type");
             let connection = ConnectionDef { options, owner: binder.context.user.to_owned() };
-            change(CatalogChange::CreateConnection(name.clone(), connection), "CREATE CONNECTION", *if_not_exists)
+            change(
+                CatalogChange::CreateConnection(name.clone(), connection),
+                "CREATE CONNECTION",
+                *if_not_exists,
+            )
         }
-        ObjectTree::Drop { secret: true, name, if_exists } => change(CatalogChange::DropSecret(name.clone()), "DROP SECRET", *if_exists),
+        ObjectTree::Drop { secret: true, name, if_exists } => {
+            change(CatalogChange::DropSecret(name.clone()), "DROP SECRET", *if_exists)
+        }
         ObjectTree::Drop { secret: false, name, if_exists } => {
             change(CatalogChange::DropConnection(name.clone()), "DROP CONNECTION", *if_exists)
         }
         ObjectTree::ConstraintComment { table, constraint, text } => {
             super::comments::on_constraint(binder, table, constraint, text.as_deref())
         }
-        ObjectTree::Comment { kind, name, text } => super::comments::bind_comment(binder, *kind, name, text.as_deref()),
+        ObjectTree::Comment { kind, name, text } => {
+            super::comments::bind_comment(binder, *kind, name, text.as_deref())
+        }
         ObjectTree::CreateFunction(function) => super::procedural::bind_create(binder, function),
         ObjectTree::DropAggregate(drop) => super::functions::bind_drop(binder, drop),
-        ObjectTree::CreateSequence { name, options, if_not_exists } => super::sequences::bind_create(binder, name, options, *if_not_exists),
-        ObjectTree::AlterSequence { name, options, if_exists } => super::sequences::bind_alter(binder, name, options, *if_exists),
+        ObjectTree::CreateSequence { name, options, if_not_exists } => {
+            super::sequences::bind_create(binder, name, options, *if_not_exists)
+        }
+        ObjectTree::AlterSequence { name, options, if_exists } => {
+            super::sequences::bind_alter(binder, name, options, *if_exists)
+        }
         ObjectTree::Refresh { name } => match binder.relation(name)?.as_ref() {
-            view if view.kind == RelationKind::MaterializedView => Ok(BoundStatement::Nothing { tag: "REFRESH MATERIALIZED VIEW" }),
-            other => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view", other.name))),
+            view if view.kind == RelationKind::MaterializedView => {
+                Ok(BoundStatement::Nothing { tag: "REFRESH MATERIALIZED VIEW" })
+            }
+            other => Err(Error::user(
+                SqlState::WRONG_OBJECT_TYPE,
+                format!("\"{}\" is not a materialized view", other.name),
+            )),
         },
         ObjectTree::RefreshSchema { kind, name } => {
             let relation = binder.relation(name)?;
             if connector_of(&relation, *kind)?.is_cdc() || relation.cdc_source().is_some() {
-                return Err(Error::unsupported("REFRESH SCHEMA is not supported for change data capture")
-                    .with_hint("Use ALTER TABLE ... ADD COLUMN, or SET auto.schema.change = 'true'."));
+                return Err(Error::unsupported(
+                    "REFRESH SCHEMA is not supported for change data capture",
+                )
+                .with_hint("Use ALTER TABLE ... ADD COLUMN, or SET auto.schema.change = 'true'."));
             }
             Ok(BoundStatement::RefreshSchema(Box::new(Relation::clone(&relation))))
         }
         ObjectTree::Cdc(tree) => super::cdc::bind_statement(binder, tree),
         ObjectTree::Role(tree) => super::roles::bind_role(binder, tree),
         ObjectTree::Privileges(tree) => crate::bind::privileges::bind_privileges(binder, tree),
-        ObjectTree::CreateSubscription(tree) => crate::bind::utility::feed::bind_subscription(binder, tree),
+        ObjectTree::CreateSubscription(tree) => {
+            crate::bind::utility::feed::bind_subscription(binder, tree)
+        }
         ObjectTree::CreateIndex(tree) => super::index::bind_index(binder, tree),
         ObjectTree::AlterTable(tree) => super::alter::bind_alter(binder, tree),
-        ObjectTree::Rename { name, new, if_exists } => super::rename::bind_rename(binder, name, new, *if_exists),
-        ObjectTree::CreateDomain { name, column, constraints } => super::user_types::bind_domain(binder, name, column, constraints),
-        ObjectTree::SetSchema { name, schema, if_exists } => super::relocate::bind_set_schema(binder, name, schema, *if_exists),
-        ObjectTree::RenameSchema { name, new } => super::relocate::bind_rename_schema(binder, name, new),
+        ObjectTree::Rename { name, new, if_exists } => {
+            super::rename::bind_rename(binder, name, new, *if_exists)
+        }
+        ObjectTree::CreateDomain { name, column, constraints } => {
+            super::user_types::bind_domain(binder, name, column, constraints)
+        }
+        ObjectTree::SetSchema { name, schema, if_exists } => {
+            super::relocate::bind_set_schema(binder, name, schema, *if_exists)
+        }
+        ObjectTree::RenameSchema { name, new } => {
+            super::relocate::bind_rename_schema(binder, name, new)
+        }
         ObjectTree::Swap { name, other } => super::rename::bind_swap(binder, name, other),
-        ObjectTree::Parallelism { kind, name, shards, if_exists } => set_parallelism(binder, *kind, name, *shards as u32, *if_exists),
+        ObjectTree::Parallelism { kind, name, shards, if_exists } => {
+            set_parallelism(binder, *kind, name, *shards as u32, *if_exists)
+        }
         ObjectTree::BackfillRateLimit { name, rows_per_second } => {
-            let relation = binder.find_backfilling(&binder.qualified(name)?).cloned().map_or_else(|| binder.relation(name), Ok)?;
+            let relation = binder
+                .find_backfilling(&binder.qualified(name)?)
+                .cloned()
+                .map_or_else(|| binder.relation(name), Ok)?;
             change(
-                CatalogChange::SetBackfillRateLimit { relation: relation.id, rows_per_second: *rows_per_second },
+                CatalogChange::SetBackfillRateLimit {
+                    relation: relation.id,
+                    rows_per_second: *rows_per_second,
+                },
                 alter_tag(relation.kind),
                 false,
             )
         }
         ObjectTree::Configure { kind, name, changes } => {
-            super::alter::bind_options(binder, *kind, name, changes, |rest| configure(binder, *kind, name, rest))
+            super::alter::bind_options(binder, *kind, name, changes, |rest| {
+                configure(binder, *kind, name, rest)
+            })
         }
         ObjectTree::Replay { is_late: true, from, into, condition } => {
-            super::time::replay_late_rows(binder, from, into.as_ref().unwrap_or(from), condition.as_deref())
+            super::time::replay_late_rows(
+                binder,
+                from,
+                into.as_ref().unwrap_or(from),
+                condition.as_deref(),
+            )
         }
         ObjectTree::Replay { is_late: false, from, into, condition } => {
             replay(binder, from, into.as_ref().unwrap_or(from), condition.as_deref())
@@ -83,20 +132,33 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
     }
 }
 
-fn set_parallelism(binder: &Binder<'_>, kind: RelationKind, name: &ObjectName, shards: u32, if_exists: bool) -> Result<BoundStatement> {
+fn set_parallelism(
+    binder: &Binder<'_>,
+    kind: RelationKind,
+    name: &ObjectName,
+    shards: u32,
+    if_exists: bool,
+) -> Result<BoundStatement> {
     let tag = alter_tag(kind);
     let relation = match binder.relation(name) {
         Ok(relation) => relation,
-        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag }),
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => {
+            return Ok(BoundStatement::Nothing { tag });
+        }
         Err(e) => return Err(e),
     };
     if kind == RelationKind::Source {
         connector_of(&relation, kind)?;
         return Err(Error::unsupported("ALTER SOURCE ... SET PARALLELISM is not supported")
-            .with_hint("Parallelism is a setting of tables, materialized views, indexes and sinks."));
+            .with_hint(
+                "Parallelism is a setting of tables, materialized views, indexes and sinks.",
+            ));
     }
     if !binder.context.catalog.jobs.contains_key(&relation.id.into()) {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no shards", relation.kind.name(), relation.name)));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("{} \"{}\" has no shards", relation.kind.name(), relation.name),
+        ));
     }
     let change = CatalogChange::SetParallelism { relation: relation.id, shards };
     Ok(DdlStatement::of_change(tag, change, false).into())
@@ -105,12 +167,17 @@ fn set_parallelism(binder: &Binder<'_>, kind: RelationKind, name: &ObjectName, s
 /// The connector of a relation, which must be of the given kind.
 fn connector_of(relation: &Relation, kind: RelationKind) -> Result<&ConnectorSpec> {
     if relation.kind != kind {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", relation.name, kind.name())));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a {}", relation.name, kind.name()),
+        ));
     }
-    relation
-        .spec
-        .as_ref()
-        .ok_or_else(|| Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no connector", kind.name(), relation.name)))
+    relation.spec.as_ref().ok_or_else(|| {
+        Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("{} \"{}\" has no connector", kind.name(), relation.name),
+        )
+    })
 }
 
 fn configure(
@@ -121,29 +188,56 @@ fn configure(
 ) -> Result<BoundStatement> {
     let relation = binder.relation(name)?;
     connector_of(&relation, kind)?;
-    check_secrets(binder, &changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect())?;
+    check_secrets(
+        binder,
+        &changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect(),
+    )?;
     let tag = match kind {
         RelationKind::Source => "ALTER SOURCE",
         RelationKind::Sink => "ALTER SINK",
         _ => "ALTER TABLE",
     };
-    let changes = AlterConnector { values: changes.clone(), statement: super::redaction::definition(kind, &binder.parsed.text) };
+    let changes = AlterConnector {
+        values: changes.clone(),
+        statement: super::redaction::definition(kind, &binder.parsed.text),
+    };
     let statement = DdlStatement::of_change(tag, changes.applied_to(&relation), false);
     Ok(DdlStatement { alter_connector: Some(changes), ..statement }.into())
 }
 
 /// REPLAY ERRORS: decodes the failed messages of a source or table again and inserts them into a table.
-fn replay(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: Option<&str>) -> Result<BoundStatement> {
+fn replay(
+    binder: &Binder<'_>,
+    from: &ObjectName,
+    into: &ObjectName,
+    condition: Option<&str>,
+) -> Result<BoundStatement> {
     let (from, into) = (binder.relation(from)?, binder.relation(into)?);
     let Some(spec) = &from.spec else {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" has no connector", from.name)));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" has no connector", from.name),
+        ));
     };
     if into.kind != RelationKind::Table {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a table", into.name))
-            .with_hint("Specify a target table: REPLAY ERRORS OF source INTO table."));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a table", into.name),
+        )
+        .with_hint("Specify a target table: REPLAY ERRORS OF source INTO table."));
     }
-    let included: Vec<&String> = spec.options.iter().filter(|(name, _)| name.starts_with("include.")).map(|(_, column)| column).collect();
-    let columns = into.columns.iter().filter(|c| !c.hidden && c.generated.is_none() && !included.contains(&&c.name)).cloned().collect();
+    let included: Vec<&String> = spec
+        .options
+        .iter()
+        .filter(|(name, _)| name.starts_with("include."))
+        .map(|(_, column)| column)
+        .collect();
+    let columns = into
+        .columns
+        .iter()
+        .filter(|c| !c.hidden && c.generated.is_none() && !included.contains(&&c.name))
+        .cloned()
+        .collect();
     let mut spec = ConnectorSpec { columns, key: Vec::new(), ..spec.clone() };
     spec.options.retain(|name, _| !name.starts_with("include."));
     // A source's errors are recorded by the jobs that read it.
@@ -157,14 +251,21 @@ fn replay(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: 
     );
     let errors = Box::new(crate::bind::query::bind_text(binder, &text)?);
     let into = format!("{}.{}", quoted(&into.schema_name), quoted(&into.name));
-    Ok(BoundStatement::Replay { errors, spec: Box::new(ReplaySpec { from: from.clone(), connector: spec }), into })
+    Ok(BoundStatement::Replay {
+        errors,
+        spec: Box::new(ReplaySpec { from: from.clone(), connector: spec }),
+        into,
+    })
 }
 
 /// Whether all secrets that options name exist, and may be used.
 pub(crate) fn check_secrets(binder: &Binder<'_>, options: &BTreeMap<String, String>) -> Result<()> {
     for name in options.values().filter_map(|v| secret_name(v)) {
         if !binder.context.catalog.secrets.contains_key(name) {
-            return Err(Error::user(SqlState("42704"), format!("secret \"{name}\" does not exist")));
+            return Err(Error::user(
+                SqlState("42704"),
+                format!("secret \"{name}\" does not exist"),
+            ));
         }
         binder.check_privilege(Privilege::Usage, &PrivilegeObject::Secret(name.to_owned()))?;
     }
@@ -172,20 +273,30 @@ pub(crate) fn check_secrets(binder: &Binder<'_>, options: &BTreeMap<String, Stri
 }
 
 /// Merges a connection's options into a connector's. The statement's options take precedence.
-pub(crate) fn with_connection(binder: &Binder<'_>, given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
+pub(crate) fn with_connection(
+    binder: &Binder<'_>,
+    given: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>> {
     check_secrets(binder, given)?;
     let mut options = given.clone();
     // USAGE on a connection covers its secrets.
     if let Some(name) = options.remove("connection") {
         let connection = binder.context.catalog.connections.get(&name);
-        let connection = connection.ok_or_else(|| Error::user(SqlState("42704"), format!("connection \"{name}\" does not exist")))?;
+        let connection = connection.ok_or_else(|| {
+            Error::user(SqlState("42704"), format!("connection \"{name}\" does not exist"))
+        })?;
         binder.check_privilege(Privilege::Usage, &PrivilegeObject::Connection(name))?;
         for (name, value) in &connection.options {
             // The connection's owner must still have USAGE on the secret.
-            if let Some(secret) =
-                secret_name(value).filter(|_| !options.contains_key(name)).map(|secret| PrivilegeObject::Secret(secret.to_owned()))
+            if let Some(secret) = secret_name(value)
+                .filter(|_| !options.contains_key(name))
+                .map(|secret| PrivilegeObject::Secret(secret.to_owned()))
                 && binder.context.catalog.roles.contains_key(&connection.owner)
-                && !binder.context.catalog.has_privilege(&connection.owner, Privilege::Usage, &secret)
+                && !binder.context.catalog.has_privilege(
+                    &connection.owner,
+                    Privilege::Usage,
+                    &secret,
+                )
             {
                 binder.check_privilege(Privilege::Usage, &secret)?;
             }

@@ -6,7 +6,9 @@ use crate::bind::utility::feed::duration;
 use crate::parse::FunctionTree;
 use crate::statement::BoundStatement;
 use eddyline_protocol::codec::PROCEDURAL_FUNCTIONS;
-use eddyline_protocol::function::{FunctionDef, FunctionLanguage, FunctionReturns, FunctionVolatility, ProceduralDef};
+use eddyline_protocol::function::{
+    FunctionDef, FunctionLanguage, FunctionReturns, FunctionVolatility, ProceduralDef,
+};
 use eddyline_types::value_parse::parse_bool;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
@@ -20,7 +22,10 @@ const PYTHON_MEMORY: [u64; 3] = [256 << 20, 2 << 30, 1 << 40];
 const UNPRIVILEGED_MEMORY: u64 = 256 << 20;
 
 fn invalid_option(name: &str, value: &str, expected: &str) -> Error {
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("option \"{name}\" must be {expected}, not \"{value}\""))
+    Error::user(
+        SqlState::INVALID_PARAMETER_VALUE,
+        format!("option \"{name}\" must be {expected}, not \"{value}\""),
+    )
 }
 
 fn size(text: &str) -> Option<u64> {
@@ -36,7 +41,10 @@ fn size(text: &str) -> Option<u64> {
 /// RisingWave also takes `host:port`.
 fn server_url(link: &str) -> Result<String> {
     let (scheme, address) = link.split_once("://").unwrap_or(("http", link));
-    let is_address = |address: &&str| !address.is_empty() && address.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:[]".contains(c));
+    let is_address = |address: &&str| {
+        !address.is_empty()
+            && address.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:[]".contains(c))
+    };
     match (scheme, Some(address.trim_end_matches('/')).filter(is_address)) {
         ("http" | "grpc", Some(address)) => Ok(format!("http://{address}")),
         ("https", Some(address)) => Ok(format!("https://{address}")),
@@ -46,36 +54,56 @@ fn server_url(link: &str) -> Result<String> {
 
 fn language(tree: &FunctionTree) -> Result<FunctionLanguage> {
     match (&tree.link, tree.language.as_deref()) {
-        (Some(_), _) if tree.is_aggregate => Err(Error::unsupported("an aggregate with USING LINK is not supported")),
+        (Some(_), _) if tree.is_aggregate => {
+            Err(Error::unsupported("an aggregate with USING LINK is not supported"))
+        }
         // The language of a server makes no difference.
-        (Some(link), None | Some("python" | "java" | "link")) => server_url(link).map(FunctionLanguage::Link),
+        (Some(link), None | Some("python" | "java" | "link")) => {
+            server_url(link).map(FunctionLanguage::Link)
+        }
         (None, Some("javascript")) => Ok(FunctionLanguage::JavaScript),
         (None, Some("python")) => Ok(FunctionLanguage::Python),
         (None, Some("link")) => Err(invalid_definition("no server specified")),
         (None, None) => Err(invalid_definition("no language specified")),
-        (Some(_), Some(other)) => Err(Error::unsupported(format!("USING LINK in language {other} is not supported"))),
-        (None, Some(other)) => Err(Error::unsupported(format!("aggregates in language {other} are not supported"))
-            .with_hint("Use LANGUAGE javascript or LANGUAGE python.")),
+        (Some(_), Some(other)) => {
+            Err(Error::unsupported(format!("USING LINK in language {other} is not supported")))
+        }
+        (None, Some(other)) => {
+            Err(Error::unsupported(format!("aggregates in language {other} are not supported"))
+                .with_hint("Use LANGUAGE javascript or LANGUAGE python."))
+        }
     }
 }
 
-fn apply_options(definition: &mut ProceduralDef, options: &BTreeMap<String, String>, takes_batches: bool) -> Result<()> {
+fn apply_options(
+    definition: &mut ProceduralDef,
+    options: &BTreeMap<String, String>,
+    takes_batches: bool,
+) -> Result<()> {
     let is_link = matches!(definition.language, FunctionLanguage::Link(_));
-    let [least, default, most] = if definition.language == FunctionLanguage::Python { PYTHON_MEMORY } else { JAVASCRIPT_MEMORY };
+    let [least, default, most] = if definition.language == FunctionLanguage::Python {
+        PYTHON_MEMORY
+    } else {
+        JAVASCRIPT_MEMORY
+    };
     definition.memory_bytes = default;
     for (name, value) in options {
         match name.as_str() {
             "timeout" => {
-                let millis = Some(duration(name, value)?.as_millis() as u64).filter(|millis| *millis <= MAX_TIMEOUT_MS);
-                definition.timeout_ms = millis.ok_or_else(|| invalid_option(name, value, "at most 1 hour"))?;
+                let millis = Some(duration(name, value)?.as_millis() as u64)
+                    .filter(|millis| *millis <= MAX_TIMEOUT_MS);
+                definition.timeout_ms =
+                    millis.ok_or_else(|| invalid_option(name, value, "at most 1 hour"))?;
             }
             "memory_limit" if !is_link => {
                 let bytes = size(value).filter(|bytes| (least..=most).contains(bytes));
                 let expected = || format!("a size from {}MB to {}GB", least >> 20, most >> 30);
-                definition.memory_bytes = bytes.ok_or_else(|| invalid_option(name, value, &expected()))?;
+                definition.memory_bytes =
+                    bytes.ok_or_else(|| invalid_option(name, value, &expected()))?;
             }
             "batch" if !is_link && takes_batches => {
-                definition.is_batched = parse_bool(value).map_err(|_| invalid_option(name, value, "true or false"))?;
+                definition.is_batched =
+                    parse_bool(value).map_err(|_| invalid_option(name, value, "true or false"))?;
             }
             // RisingWave's name for what every server's function does here.
             "always_retry_on_network_error" if is_link && parse_bool(value).unwrap_or(false) => {}
@@ -92,20 +120,28 @@ fn apply_options(definition: &mut ProceduralDef, options: &BTreeMap<String, Stri
 fn check_privileges(binder: &Binder<'_>, definition: &ProceduralDef) -> Result<()> {
     let what = match definition.language {
         _ if binder.context.catalog.is_superuser(binder.context.user) => return Ok(()),
-        FunctionLanguage::JavaScript if definition.memory_bytes <= UNPRIVILEGED_MEMORY => return Ok(()),
-        FunctionLanguage::JavaScript => format!("a memory_limit above {}MB", UNPRIVILEGED_MEMORY >> 20),
+        FunctionLanguage::JavaScript if definition.memory_bytes <= UNPRIVILEGED_MEMORY => {
+            return Ok(());
+        }
+        FunctionLanguage::JavaScript => {
+            format!("a memory_limit above {}MB", UNPRIVILEGED_MEMORY >> 20)
+        }
         FunctionLanguage::Python => "language python".to_owned(),
         FunctionLanguage::Link(_) => "USING LINK".to_owned(),
     };
-    Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for {what}")).with_hint("Only superusers may use it."))
+    Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for {what}"))
+        .with_hint("Only superusers may use it."))
 }
 
 pub(crate) fn bind_create(binder: &Binder<'_>, tree: &FunctionTree) -> Result<BoundStatement> {
     if binder.context.catalog.codec < PROCEDURAL_FUNCTIONS {
-        return Err(Error::unsupported("functions in other languages are not supported until all nodes are upgraded"));
+        return Err(Error::unsupported(
+            "functions in other languages are not supported until all nodes are upgraded",
+        ));
     }
     let name = binder.qualified(&tree.name)?.name;
-    let (arguments, returns) = functions::declared_signature(binder, &name, &tree.arguments, tree.returns.as_ref())?;
+    let (arguments, returns) =
+        functions::declared_signature(binder, &name, &tree.arguments, tree.returns.as_ref())?;
     let is_scalar = matches!(returns, FunctionReturns::Value(_));
     if tree.is_aggregate && !is_scalar {
         return Err(invalid_definition("an aggregate cannot return a set"));
@@ -119,10 +155,21 @@ pub(crate) fn bind_create(binder: &Binder<'_>, tree: &FunctionTree) -> Result<Bo
         memory_bytes: 0,
         revision: 0,
     };
-    apply_options(&mut definition, &tree.options.clone().unwrap_or_default(), is_scalar && !tree.is_aggregate && !arguments.is_empty())?;
+    apply_options(
+        &mut definition,
+        &tree.options.clone().unwrap_or_default(),
+        is_scalar && !tree.is_aggregate && !arguments.is_empty(),
+    )?;
     check_privileges(binder, &definition)?;
     let body = tree.body.clone().or(tree.link.as_ref().map(|_| name.clone()));
     let body = body.ok_or_else(|| invalid_definition("no function body specified"))?;
-    let function = FunctionDef { name, arguments, returns, body, strict: tree.strict == Some(true), procedural: Some(definition) };
+    let function = FunctionDef {
+        name,
+        arguments,
+        returns,
+        body,
+        strict: tree.strict == Some(true),
+        procedural: Some(definition),
+    };
     functions::create(binder, &tree.name, function, tree.or_replace, tree.if_not_exists)
 }

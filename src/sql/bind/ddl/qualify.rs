@@ -25,18 +25,30 @@ impl Visitor for TableNames {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &ast::Query) -> ControlFlow<()> {
-        self.common.extend(query.with.iter().flat_map(|with| &with.cte_tables).map(|table| folded(&table.alias.name)));
+        self.common.extend(
+            query
+                .with
+                .iter()
+                .flat_map(|with| &with.cte_tables)
+                .map(|table| folded(&table.alias.name)),
+        );
         ControlFlow::Continue(())
     }
 
     fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
-        let TableFactor::Table { name, args, .. } = factor else { return ControlFlow::Continue(()) };
-        let takes_relation = ["tumble", "hop", "session", "history"].contains(&name.to_string().to_lowercase().as_str());
+        let TableFactor::Table { name, args, .. } = factor else {
+            return ControlFlow::Continue(());
+        };
+        let takes_relation = ["tumble", "hop", "session", "history"]
+            .contains(&name.to_string().to_lowercase().as_str());
         let table = match (name.0.as_slice(), args.as_ref().map(|args| args.args.first())) {
             ([only], None) => only.as_ident(),
-            (_, Some(Some(ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::Identifier(table)))))) if takes_relation => {
-                Some(table)
-            }
+            (
+                _,
+                Some(Some(ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(
+                    ast::Expr::Identifier(table),
+                )))),
+            ) if takes_relation => Some(table),
             _ => None,
         };
         self.places.extend(table.map(|table| table.span.start));
@@ -52,14 +64,23 @@ fn byte_of(text: &str, at: Location) -> usize {
 /// A query or an expression of a stored relation. Relations, functions, types and sequences get their schema unless `path` finds them.
 pub fn qualified(text: &str, catalog: &Catalog, of: Option<&Relation>, path: &[String]) -> String {
     let option = of.and_then(|of| ViewOptions::of(of).search_path);
-    let written = stored_names::search_path(of.map_or(DEFAULT_SCHEMA, |of| &of.schema_name), option.as_deref());
+    let written = stored_names::search_path(
+        of.map_or(DEFAULT_SCHEMA, |of| &of.schema_name),
+        option.as_deref(),
+    );
     let dependencies = of.map(|of| DependencyNames::of(of, catalog)).unwrap_or_default();
     qualified_as_written(text, catalog, &written, &dependencies, path)
 }
 
 /// An expression of a table in some schema, with all names qualified.
 pub(crate) fn qualified_in(text: &str, catalog: &Catalog, schema: &str) -> String {
-    qualified_as_written(text, catalog, &stored_names::search_path(schema, None), &DependencyNames::default(), &[])
+    qualified_as_written(
+        text,
+        catalog,
+        &stored_names::search_path(schema, None),
+        &DependencyNames::default(),
+        &[],
+    )
 }
 
 impl Binder<'_> {
@@ -67,26 +88,46 @@ impl Binder<'_> {
     /// later function in the table's schema could.
     pub(crate) fn pinned(&self, text: &str, schema: &str) -> String {
         let catalog = self.context.catalog;
-        if !text.contains('(') || schema == DEFAULT_SCHEMA && self.context.search_path == [DEFAULT_SCHEMA] {
+        if !text.contains('(')
+            || schema == DEFAULT_SCHEMA && self.context.search_path == [DEFAULT_SCHEMA]
+        {
             return text.to_owned();
         }
-        let meant = qualified_as_written(text, catalog, self.context.search_path, &DependencyNames::default(), &[]);
+        let meant = qualified_as_written(
+            text,
+            catalog,
+            self.context.search_path,
+            &DependencyNames::default(),
+            &[],
+        );
         let folded = meant.to_lowercase();
         let mut public = catalog
             .relations
             .values()
             .filter(|of| of.schema_name == DEFAULT_SCHEMA && schema != DEFAULT_SCHEMA)
             .filter_map(|of| of.function.as_ref());
-        let may_be_hidden =
-            public.any(|function| folded.contains(&format!("{DEFAULT_SCHEMA}.{}(", quote_ident(&function.name).to_lowercase())));
-        if may_be_hidden || meant != qualified_in(text, catalog, schema) { meant } else { text.to_owned() }
+        let may_be_hidden = public.any(|function| {
+            folded.contains(&format!(
+                "{DEFAULT_SCHEMA}.{}(",
+                quote_ident(&function.name).to_lowercase()
+            ))
+        });
+        if may_be_hidden || meant != qualified_in(text, catalog, schema) {
+            meant
+        } else {
+            text.to_owned()
+        }
     }
 
     /// Pins the defaults and generated columns that the table in the catalog lacks.
     pub(super) fn pin_column_expressions(&self, table: &mut Relation) {
-        let known = self.context.catalog.relations.get(&table.id).map_or(&[][..], |old| &old.columns);
+        let known =
+            self.context.catalog.relations.get(&table.id).map_or(&[][..], |old| &old.columns);
         for (at, column) in table.columns.iter_mut().enumerate() {
-            let default = column.default.iter_mut().filter(|text| known.get(at).is_none_or(|old| old.default.as_ref() != Some(text)));
+            let default = column
+                .default
+                .iter_mut()
+                .filter(|text| known.get(at).is_none_or(|old| old.default.as_ref() != Some(text)));
             for text in default.chain(column.generated.iter_mut().filter(|_| at >= known.len())) {
                 *text = self.pinned(text, &table.schema_name);
             }
@@ -94,21 +135,33 @@ impl Binder<'_> {
     }
 }
 
-fn qualified_as_written(text: &str, catalog: &Catalog, written: &[String], dependencies: &DependencyNames, path: &[String]) -> String {
+fn qualified_as_written(
+    text: &str,
+    catalog: &Catalog,
+    written: &[String],
+    dependencies: &DependencyNames,
+    path: &[String],
+) -> String {
     let mut tables = TableNames::default();
     for statement in parse(text).unwrap_or_default() {
         if let StatementTree::Sql(tree) = &statement.tree {
             let _ = walk(tree, &mut tables);
         }
     }
-    let mut tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location().unwrap_or_default();
+    let mut tokens =
+        Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location().unwrap_or_default();
     tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
-    let word = |at: usize| tokens.get(at).map(|token| token.token.to_string().to_lowercase()).unwrap_or_default();
+    let word = |at: usize| {
+        tokens.get(at).map(|token| token.token.to_string().to_lowercase()).unwrap_or_default()
+    };
     let named = |name: &str, kind: Option<RelationKind>| {
         let is_it = |found: &Relation| {
-            found.function.as_ref().map_or(&found.name, |function| &function.name) == name && kind.is_none_or(|kind| kind == found.kind)
+            found.function.as_ref().map_or(&found.name, |function| &function.name) == name
+                && kind.is_none_or(|kind| kind == found.kind)
         };
-        let in_schema = |schema: &str| catalog.relations.values().find(|found| found.schema_name == schema && is_it(found));
+        let in_schema = |schema: &str| {
+            catalog.relations.values().find(|found| found.schema_name == schema && is_it(found))
+        };
         dependencies.lookup_order(name, written).into_iter().find_map(in_schema)
     };
     let mut result = text.to_owned();
@@ -116,19 +169,27 @@ fn qualified_as_written(text: &str, catalog: &Catalog, written: &[String], depen
         let before = word(at.wrapping_sub(1));
         let (found, inside) = match &token.token {
             Token::SingleQuotedString(name)
-                if word(at + 2) == "regclass" || ["nextval", "currval"].contains(&&*word(at.wrapping_sub(2))) =>
+                if word(at + 2) == "regclass"
+                    || ["nextval", "currval"].contains(&&*word(at.wrapping_sub(2))) =>
             {
                 (catalog.named(name, written).filter(|_| !name.contains('.')), 1)
             }
             Token::Word(name) if before != "." && word(at + 1) != "." => {
                 let name = fold(&name.value, name.quote_style.is_some());
                 let found = match () {
-                    () if tables.places.contains(&token.span.start) => named(&name, None).filter(|_| !tables.common.contains(&name)),
+                    () if tables.places.contains(&token.span.start) => {
+                        named(&name, None).filter(|_| !tables.common.contains(&name))
+                    }
                     // A built-in function comes first on every path.
-                    () if word(at + 1) == "(" && (registry::callable(&name).is_none() || extensions::has_function(&name)) => {
+                    () if word(at + 1) == "("
+                        && (registry::callable(&name).is_none()
+                            || extensions::has_function(&name)) =>
+                    {
                         named(&name, Some(RelationKind::Function))
                     }
-                    () if before == "::" || before == "as" && word(at + 1) == ")" => named(&name, Some(RelationKind::Type)),
+                    () if before == "::" || before == "as" && word(at + 1) == ")" => {
+                        named(&name, Some(RelationKind::Type))
+                    }
                     () => None,
                 };
                 (found, 0)
@@ -137,7 +198,10 @@ fn qualified_as_written(text: &str, catalog: &Catalog, written: &[String], depen
         };
         if let Some(found) = found.filter(|found| !path.contains(&found.schema_name)) {
             let prefix = format!("{}.", quote_ident(&found.schema_name));
-            result.insert_str(byte_of(text, token.span.start) + inside, &if inside > 0 { prefix.replace('\'', "''") } else { prefix });
+            result.insert_str(
+                byte_of(text, token.span.start) + inside,
+                &if inside > 0 { prefix.replace('\'', "''") } else { prefix },
+            );
         }
     }
     result

@@ -99,13 +99,20 @@ fn options_of(statement: &[Lexeme]) -> Vec<(String, &[Lexeme])> {
     let mut found = Vec::new();
     let mut depth = 0usize;
     for (at, lexeme) in statement.iter().enumerate() {
-        let behind = |back: usize, word: &str| at.checked_sub(back).is_some_and(|before| statement[before].is(word));
+        let behind = |back: usize, word: &str| {
+            at.checked_sub(back).is_some_and(|before| statement[before].is(word))
+        };
         if depth == 0 && lexeme.is("set") {
             found.extend(assignment(element(&statement[at + 1..])));
         }
-        if depth == 0 && lexeme.token == Token::LParen && (behind(1, "with") || behind(1, "set") || behind(2, "encode")) {
+        if depth == 0
+            && lexeme.token == Token::LParen
+            && (behind(1, "with") || behind(1, "set") || behind(2, "encode"))
+        {
             let mut rest = &statement[at..];
-            while let Some((_, items)) = rest.split_first().filter(|(mark, _)| mark.token != Token::RParen) {
+            while let Some((_, items)) =
+                rest.split_first().filter(|(mark, _)| mark.token != Token::RParen)
+            {
                 let item = element(items);
                 found.extend(assignment(item));
                 rest = &items[item.len()..];
@@ -122,21 +129,29 @@ fn options_of(statement: &[Lexeme]) -> Vec<(String, &[Lexeme])> {
 
 /// A CREATE or ALTER from the kind of its object on. EXPLAIN or PREPARE may come before it.
 fn from_noun(statement: &[Lexeme]) -> Option<&[Lexeme]> {
-    let rest = &statement[statement.iter().position(|lexeme| lexeme.is_any(&["create", "alter"]))? + 1..];
+    let rest =
+        &statement[statement.iter().position(|lexeme| lexeme.is_any(&["create", "alter"]))? + 1..];
     let modifiers = ["or", "replace", "temp", "temporary", "local", "global", "unlogged"];
     Some(&rest[rest.iter().position(|lexeme| !lexeme.is_any(&modifiers))?..])
 }
 
 /// The options of a model call as they may be shown; `None`: the text is no JSON object. `is_argument`: it is known to be such options.
 fn model_options(text: &str, is_argument: bool) -> Option<Cow<'_, str>> {
-    let bytes = json::build::parse(text).ok().filter(|bytes| Json(bytes).kind() == JsonKind::Object)?;
+    let bytes =
+        json::build::parse(text).ok().filter(|bytes| Json(bytes).kind() == JsonKind::Object)?;
     let object = Json(&bytes);
-    let names_model = ["model", "connection", "api_base"].iter().any(|name| object.get(name).is_some());
-    let is_options = is_argument || names_model && object.fields().all(|(name, _)| options::find(name).is_some());
+    let names_model =
+        ["model", "connection", "api_base"].iter().any(|name| object.get(name).is_some());
+    let is_options = is_argument
+        || names_model && object.fields().all(|(name, _)| options::find(name).is_some());
     let mut is_changed = false;
     let mut shown = Vec::new();
     for (name, value) in object.fields() {
-        let given = if matches!(value.kind(), JsonKind::String | JsonKind::Number) { value.text() } else { REDACTED };
+        let given = if matches!(value.kind(), JsonKind::String | JsonKind::Number) {
+            value.text()
+        } else {
+            REDACTED
+        };
         let redacted = options::redacted(name, given);
         is_changed |= redacted != given || given == REDACTED;
         shown.extend_from_slice(if shown.is_empty() { b"{".as_slice() } else { b", " });
@@ -148,19 +163,28 @@ fn model_options(text: &str, is_argument: bool) -> Option<Cow<'_, str>> {
             json::print::write_string(&redacted, &mut shown);
         }
     }
-    Some(if is_options && is_changed { Cow::Owned(format!("{}}}", String::from_utf8_lossy(&shown))) } else { Cow::Borrowed(text) })
+    Some(if is_options && is_changed {
+        Cow::Owned(format!("{}}}", String::from_utf8_lossy(&shown)))
+    } else {
+        Cow::Borrowed(text)
+    })
 }
 
 /// A cheap test for options of a model call, to avoid tokenizing other statements.
 pub fn mentions_models(text: &str) -> bool {
-    let has = |name: &&str| text.as_bytes().windows(name.len()).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+    let has = |name: &&str| {
+        text.as_bytes().windows(name.len()).any(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+    };
     text.contains("api_") || MODEL_FUNCTIONS.iter().any(has)
 }
 
 /// A cheap test for the URL of a function that reads files.
 fn mentions_file_urls(text: &str) -> bool {
-    let has = |name: &&str| text.as_bytes().windows(name.len()).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    text.contains("://") && crate::bind::query::files::FILE_FUNCTIONS.iter().chain(&["copy"]).any(has)
+    let has = |name: &&str| {
+        text.as_bytes().windows(name.len()).any(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    text.contains("://")
+        && crate::bind::query::files::FILE_FUNCTIONS.iter().chain(&["copy"]).any(has)
 }
 
 /// A text, its tokens, and what is to be replaced in it.
@@ -175,7 +199,9 @@ impl<'a> Redaction<'a> {
     fn of(text: &'a str) -> (Self, Vec<Lexeme>) {
         let positions = TextPositions::new(text);
         let mut tokens = Vec::new();
-        let is_whole = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location_into_buf(&mut tokens).is_ok();
+        let is_whole = Tokenizer::new(&PostgreSqlDialect {}, text)
+            .tokenize_with_location_into_buf(&mut tokens)
+            .is_ok();
         let mut redaction = Redaction { text, comments: Vec::new(), edits: Vec::new() };
         let mut lexemes = Vec::new();
         let mut end = 0;
@@ -183,7 +209,9 @@ impl<'a> Redaction<'a> {
             let bytes = end..positions.byte_of(token.span.end).max(end);
             end = bytes.end;
             match token.token {
-                Token::Whitespace(Whitespace::SingleLineComment { .. } | Whitespace::MultiLineComment(_)) => redaction.comments.push(bytes),
+                Token::Whitespace(
+                    Whitespace::SingleLineComment { .. } | Whitespace::MultiLineComment(_),
+                ) => redaction.comments.push(bytes),
                 Token::Whitespace(_) | Token::EOF => {}
                 token => lexemes.push(Lexeme { token, bytes }),
             }
@@ -198,18 +226,26 @@ impl<'a> Redaction<'a> {
 
     /// The options of connectors, and the values of secrets and passwords.
     fn options(&mut self, statement: &[Lexeme]) {
-        if let Some(at) =
-            statement.iter().position(|lexeme| lexeme.is("files")).filter(|at| statement[..*at].iter().any(|verb| verb.is("apply")))
+        if let Some(at) = statement
+            .iter()
+            .position(|lexeme| lexeme.is("files"))
+            .filter(|at| statement[..*at].iter().any(|verb| verb.is("apply")))
         {
             return self.hide(&statement[at + 1..], REDACTED);
         }
-        let Some(object) = from_noun(statement).or(statement.first().filter(|verb| verb.is("set")).map(|_| statement)) else { return };
+        let Some(object) = from_noun(statement)
+            .or(statement.first().filter(|verb| verb.is("set")).map(|_| statement))
+        else {
+            return;
+        };
         let noun = &object[0];
         if noun.is_any(&["secret", "user", "role"]) {
             let name = if object.get(2).is_some_and(|word| word.is("not")) { 4 } else { 1 };
             return self.hide(object.get(name + 1..).unwrap_or_default(), REDACTED);
         }
-        for pair in object.windows(2).filter(|pair| pair[0].is("password") && pair[1].string().is_some()) {
+        for pair in
+            object.windows(2).filter(|pair| pair[0].is("password") && pair[1].string().is_some())
+        {
             self.hide(&pair[1..], &quoted(REDACTED));
         }
         if !noun.is_any(&["source", "sink", "table", "connection", "set"]) {
@@ -218,19 +254,26 @@ impl<'a> Redaction<'a> {
         let given = options_of(object);
         let has_connector = noun.is_any(&["source", "sink", "connection"])
             || given.iter().any(|(name, _)| name == "connector" || name == "connection")
-            || statement[0].is("alter") && given.iter().any(|(_, value)| value.iter().any(|lexeme| lexeme.string().is_some()));
+            || statement[0].is("alter")
+                && given
+                    .iter()
+                    .any(|(_, value)| value.iter().any(|lexeme| lexeme.string().is_some()));
         for (name, value) in &given {
             let is_reference = matches!(value, [word, name] if word.is("secret") && matches!(name.token, Token::Word(_)));
             let is_default = matches!(value, [word] if word.is("default"));
             // A table's `connector` may be misspelt or forgotten. Storage parameters are numbers or booleans.
-            let is_text = |text: &str| text.parse::<f64>().is_err() && text.parse::<bool>().is_err();
-            let may_be_secret = has_connector || noun.is("table") && value.iter().filter_map(Lexeme::string).any(is_text);
+            let is_text =
+                |text: &str| text.parse::<f64>().is_err() && text.parse::<bool>().is_err();
+            let may_be_secret = has_connector
+                || noun.is("table") && value.iter().filter_map(Lexeme::string).any(is_text);
             if is_reference || is_default || !may_be_secret && options::find(name).is_none() {
                 continue;
             }
             // A string continues in one on a later line.
             let strings: Option<String> = value.iter().map(Lexeme::string).collect();
-            let written = strings.unwrap_or_else(|| bytes_of(value).map_or(String::new(), |bytes| self.text[bytes].to_owned()));
+            let written = strings.unwrap_or_else(|| {
+                bytes_of(value).map_or(String::new(), |bytes| self.text[bytes].to_owned())
+            });
             if let Cow::Owned(shown) = options::redacted(name, &written) {
                 self.hide(value, &quoted(&shown));
             }
@@ -246,29 +289,40 @@ impl<'a> Redaction<'a> {
         for bytes in self.comments.iter().filter(|bytes| within.contains(&bytes.start)) {
             let comment = self.text[bytes.clone()].trim_end();
             let names = comment.split('=').rev().skip(1).filter_map(|before| {
-                before.trim_end_matches([' ', '\'', '"']).rsplit(|c: char| !c.is_alphanumeric() && !"._-".contains(c)).next()
+                before
+                    .trim_end_matches([' ', '\'', '"'])
+                    .rsplit(|c: char| !c.is_alphanumeric() && !"._-".contains(c))
+                    .next()
             });
-            let mut types = names.filter_map(|name| options::find(&name.trim_start_matches('-').to_lowercase())).map(|option| option.value);
-            if types.any(|of| matches!(of, OptionType::Secret | OptionType::Url(_) | OptionType::Location)) {
-                self.edits.push((bytes.start..bytes.start + comment.len(), format!("/* {REDACTED} */")));
+            let mut types = names
+                .filter_map(|name| options::find(&name.trim_start_matches('-').to_lowercase()))
+                .map(|option| option.value);
+            if types.any(|of| {
+                matches!(of, OptionType::Secret | OptionType::Url(_) | OptionType::Location)
+            }) {
+                self.edits
+                    .push((bytes.start..bytes.start + comment.len(), format!("/* {REDACTED} */")));
             }
         }
     }
 
     /// The options of a model call: in a call, in a constant that a function passes on, and in the body of a new function.
     fn model_calls(&mut self, statement: &[Lexeme], has_bodies: bool) {
-        let is_function = has_bodies && from_noun(statement).is_some_and(|object| object[0].is("function"));
+        let is_function =
+            has_bodies && from_noun(statement).is_some_and(|object| object[0].is("function"));
         let mut at = 0;
         while let Some(lexeme) = statement.get(at) {
             at += 1;
-            if lexeme.name().is_some_and(|name| MODEL_FUNCTIONS.iter().any(|function| name.eq_ignore_ascii_case(function)))
-                && statement.get(at).is_some_and(|next| next.token == Token::LParen)
+            if lexeme.name().is_some_and(|name| {
+                MODEL_FUNCTIONS.iter().any(|function| name.eq_ignore_ascii_case(function))
+            }) && statement.get(at).is_some_and(|next| next.token == Token::LParen)
             {
                 let argument = element(&statement[at + 1..]);
                 self.model_argument(argument);
                 at += argument.len() + 1;
             } else if let Some(text) = lexeme.string().filter(|text| mentions_models(text)) {
-                let shown = model_options(text, false).or_else(|| is_function.then(|| redacted_with(text, false)));
+                let shown = model_options(text, false)
+                    .or_else(|| is_function.then(|| redacted_with(text, false)));
                 if let Some(Cow::Owned(shown)) = shown {
                     self.hide(std::slice::from_ref(lexeme), &quoted(&shown));
                 }
@@ -277,10 +331,15 @@ impl<'a> Redaction<'a> {
     }
 
     fn model_argument(&mut self, argument: &[Lexeme]) {
-        let strings = || argument.iter().filter_map(|lexeme| Some((std::slice::from_ref(lexeme), lexeme.string()?)));
+        let strings = || {
+            argument
+                .iter()
+                .filter_map(|lexeme| Some((std::slice::from_ref(lexeme), lexeme.string()?)))
+        };
         // Options that an expression puts together cannot be told from their names.
-        let has_credentials =
-            strings().any(|(_, text)| text.replace("api_key_secret", "").contains("api_key") || text.contains(['@', '?']));
+        let has_credentials = strings().any(|(_, text)| {
+            text.replace("api_key_secret", "").contains("api_key") || text.contains(['@', '?'])
+        });
         for (lexeme, text) in strings() {
             match model_options(text, true) {
                 Some(Cow::Owned(shown)) => self.hide(lexeme, &quoted(&shown)),
@@ -336,7 +395,9 @@ fn beginning(text: &str) -> &str {
 /// Statements that have been parsed, as they may be shown or logged. They may be cut off.
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let verb = SqlWords { text, at: 0 }.next();
-    let has_options = verb.is_some_and(|(verb, _)| matches!(verb.as_str(), "create" | "alter" | "explain" | "prepare" | "set" | "apply"));
+    let has_options = verb.is_some_and(|(verb, _)| {
+        matches!(verb.as_str(), "create" | "alter" | "explain" | "prepare" | "set" | "apply")
+    });
     if has_options || text.contains(';') || mentions_models(text) || mentions_file_urls(text) {
         redacted_with(beginning(text), true)
     } else {
@@ -347,11 +408,27 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
 /// Whether a text that does not parse may hold credentials: it is anything but queries and DML without model calls.
 fn may_hold_credentials(text: &str) -> bool {
     let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
-    let marks = ["create", "alter", "secret", "password", "connector", "connection", "source", "sink", "user", "role", "apply"];
+    let marks = [
+        "create",
+        "alter",
+        "secret",
+        "password",
+        "connector",
+        "connection",
+        "source",
+        "sink",
+        "user",
+        "role",
+        "apply",
+    ];
     let verb = SqlWords { text, at: 0 }.next();
-    let is_query = verb.is_some_and(|(verb, _)| matches!(verb.as_str(), "select" | "insert" | "update" | "delete" | "with" | "values"));
+    let is_query = verb.is_some_and(|(verb, _)| {
+        matches!(verb.as_str(), "select" | "insert" | "update" | "delete" | "with" | "values")
+    });
     let marks = &marks[..if is_query { 2 } else { marks.len() }];
-    mentions_models(text) || mentions_file_urls(text) || words.any(|word| marks.iter().any(|mark| word.eq_ignore_ascii_case(mark)))
+    mentions_models(text)
+        || mentions_file_urls(text)
+        || words.any(|word| marks.iter().any(|mark| word.eq_ignore_ascii_case(mark)))
 }
 
 /// Where a credential could begin in a text without a known structure: at its first string or comment, or behind its first `=` or the like.
@@ -362,12 +439,19 @@ fn first_value(text: &str) -> Option<usize> {
     let value = lexemes.iter().find(|lexeme| {
         let is_value = is_next || lexeme.string().is_some();
         is_secret |= lexeme.is("secret");
-        is_next = lexeme.token == Token::Eq || lexeme.is_any(&["password", "to"]) || is_secret && lexeme.is("as");
+        is_next = lexeme.token == Token::Eq
+            || lexeme.is_any(&["password", "to"])
+            || is_secret && lexeme.is("as");
         is_value
     });
-    let comment = redaction.comments.iter().find(|bytes| text[(*bytes).clone()].contains(['=', '\'']));
+    let comment =
+        redaction.comments.iter().find(|bytes| text[(*bytes).clone()].contains(['=', '\'']));
     let unterminated = redaction.edits.first().map(|(bytes, _)| bytes);
-    [value.map(|lexeme| &lexeme.bytes), comment, unterminated].into_iter().flatten().map(|bytes| bytes.start).min()
+    [value.map(|lexeme| &lexeme.bytes), comment, unterminated]
+        .into_iter()
+        .flatten()
+        .map(|bytes| bytes.start)
+        .min()
 }
 
 /// A text that does not parse, as it may be shown or logged: up to where a credential could begin.
@@ -376,27 +460,49 @@ pub fn unparsed_without_secrets(text: &str) -> Cow<'_, str> {
         return Cow::Borrowed(text);
     }
     let text = beginning(text);
-    first_value(text).map_or(Cow::Borrowed(text), |at| Cow::Owned(format!("{}{REDACTED}", &text[..at])))
+    first_value(text)
+        .map_or(Cow::Borrowed(text), |at| Cow::Owned(format!("{}{REDACTED}", &text[..at])))
 }
 
 /// A text that has not been bound, as other sessions may see it: up to its first value, since a misspelt name could hide a credential.
 pub fn unbound_without_secrets(text: &str) -> Cow<'_, str> {
     let text = beginning(text);
     let lower = text.to_ascii_lowercase();
-    let after_marks = ["password", "secret", "identified", "://"].map(|mark| lower.find(mark).map(|at| at + mark.len()));
-    let end = after_marks.into_iter().chain([first_value(text)]).flatten().min().filter(|end| *end < text.len());
+    let after_marks = ["password", "secret", "identified", "://"]
+        .map(|mark| lower.find(mark).map(|at| at + mark.len()));
+    let end = after_marks
+        .into_iter()
+        .chain([first_value(text)])
+        .flatten()
+        .min()
+        .filter(|end| *end < text.len());
     end.map_or(Cow::Borrowed(text), |end| Cow::Owned(format!("{}{REDACTED}", &text[..end])))
 }
 
 /// Whether a syntax error must not quote the text from this byte on: it is in a statement that takes credentials, behind its first value.
 pub(crate) fn may_be_credential(text: &str, at: usize) -> bool {
     let before = &text[..at];
-    let start = before.rfind(';').filter(|end| before[..*end].matches('\'').count().is_multiple_of(2)).map_or(0, |end| end + 1);
+    let start = before
+        .rfind(';')
+        .filter(|end| before[..*end].matches('\'').count().is_multiple_of(2))
+        .map_or(0, |end| end + 1);
     let statement = beginning(&text[start..]);
     let words: Vec<String> = SqlWords { text: statement, at: 0 }.map(|(word, _)| word).collect();
     let has = |any: &[&str]| words.iter().any(|word| any.contains(&word.as_str()));
-    let nouns = ["secret", "user", "role", "source", "sink", "connection", "connector", "password", "apply"];
-    let takes_credentials = has(&MODEL_FUNCTIONS) || mentions_file_urls(statement) || may_hold_credentials(statement) && has(&nouns);
+    let nouns = [
+        "secret",
+        "user",
+        "role",
+        "source",
+        "sink",
+        "connection",
+        "connector",
+        "password",
+        "apply",
+    ];
+    let takes_credentials = has(&MODEL_FUNCTIONS)
+        || mentions_file_urls(statement)
+        || may_hold_credentials(statement) && has(&nouns);
     takes_credentials && first_value(statement).is_some_and(|value| start + value <= at)
 }
 
@@ -418,24 +524,45 @@ pub fn redacted_definition(relation: &Relation) -> String {
 /// The catalog as system tables may show it: without credentials in definitions, queries, functions and options.
 pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
     let mut shown = catalog.clone();
-    let may_have_credentials =
-        |relation: &Relation| relation.spec.is_some() || relation.function.is_some() || mentions_models(&relation.definition);
+    let may_have_credentials = |relation: &Relation| {
+        relation.spec.is_some()
+            || relation.function.is_some()
+            || mentions_models(&relation.definition)
+    };
     shown.relations.update_where(may_have_credentials, |relation| {
         relation.definition = redacted_definition(relation);
         let of_function = relation.function.iter_mut().flat_map(|function| {
-            function.arguments.iter_mut().filter_map(|argument| argument.default.as_mut()).chain([&mut function.body])
+            function
+                .arguments
+                .iter_mut()
+                .filter_map(|argument| argument.default.as_mut())
+                .chain([&mut function.body])
         });
-        let of_columns = relation.columns.iter_mut().flat_map(|column| column.default.iter_mut().chain(&mut column.generated));
-        for text in relation.query.iter_mut().chain(of_function).chain(of_columns).filter(|text| mentions_models(text)) {
+        let of_columns = relation
+            .columns
+            .iter_mut()
+            .flat_map(|column| column.default.iter_mut().chain(&mut column.generated));
+        for text in relation
+            .query
+            .iter_mut()
+            .chain(of_function)
+            .chain(of_columns)
+            .filter(|text| mentions_models(text))
+        {
             *text = redacted_with(text, false).into_owned();
         }
-        let given = relation.spec.iter_mut().flat_map(|spec| spec.options.iter_mut().chain(&mut spec.encode_options));
+        let given = relation
+            .spec
+            .iter_mut()
+            .flat_map(|spec| spec.options.iter_mut().chain(&mut spec.encode_options));
         given.for_each(|(name, value)| *value = options::redacted(name, value).into_owned());
     });
     let has_checks = |relation: &Relation| {
-        let domains =
-            relation.columns.iter().flat_map(|column| std::iter::successors(column.domain.as_ref(), |domain| domain.parent.as_ref()));
-        let mut checks = relation.rules.checks.iter().chain(domains.clone().flat_map(|domain| &domain.checks));
+        let domains = relation.columns.iter().flat_map(|column| {
+            std::iter::successors(column.domain.as_ref(), |domain| domain.parent.as_ref())
+        });
+        let mut checks =
+            relation.rules.checks.iter().chain(domains.clone().flat_map(|domain| &domain.checks));
         checks.any(|check| mentions_models(&check.condition.sql))
             || domains.flat_map(|domain| &domain.default).any(|text| mentions_models(text))
     };
@@ -445,12 +572,19 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
         for column in &mut relation.columns {
             let mut next = column.domain.as_mut();
             while let Some(domain) = next.map(std::sync::Arc::make_mut) {
-                domain.checks.iter_mut().map(|check| &mut check.condition.sql).chain(&mut domain.default).for_each(redact);
+                domain
+                    .checks
+                    .iter_mut()
+                    .map(|check| &mut check.condition.sql)
+                    .chain(&mut domain.default)
+                    .for_each(redact);
                 next = domain.parent.as_mut();
             }
         }
     });
-    for (name, value) in shown.connections.values_mut().flat_map(|connection| &mut connection.options) {
+    for (name, value) in
+        shown.connections.values_mut().flat_map(|connection| &mut connection.options)
+    {
         *value = options::redacted(name, value).into_owned();
     }
     shown
@@ -459,13 +593,20 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
 /// A plan as EXPLAIN may show it. A model call has the options of its connection, so only the model is left of them.
 pub(crate) fn redacted_plan(plan: &LogicalPlan) -> Option<LogicalPlan> {
     let redact = |mut part: Expr| {
-        let model = as_call(&part).map(|_| endpoint_of(&part).ok().and_then(|mut endpoint| endpoint.options.remove("model")));
-        let (Some(model), Expr::ScalarFunction(call)) = (model, &mut part) else { return Ok(Transformed::no(part)) };
+        let model = as_call(&part).map(|_| {
+            endpoint_of(&part).ok().and_then(|mut endpoint| endpoint.options.remove("model"))
+        });
+        let (Some(model), Expr::ScalarFunction(call)) = (model, &mut part) else {
+            return Ok(Transformed::no(part));
+        };
         let options = call.args.len() - 2;
         call.args[options] = lit(model.unwrap_or_default());
         Ok(Transformed::yes(part))
     };
-    plan.clone().map_all_up(|node| node.map_own(|expr| expr.map_up(redact))).ok().map(|plan| plan.data)
+    plan.clone()
+        .map_all_up(|node| node.map_own(|expr| expr.map_up(redact)))
+        .ok()
+        .map(|plan| plan.data)
 }
 
 /// The connection that a definition names, and the options that it gives itself. The relation's other options are the connection's.
@@ -517,10 +658,20 @@ mod tests {
 
     #[test]
     fn every_spelling_of_a_value_is_redacted() {
-        for value in
-            ["'it''s hush'", "E'a\\'hush'", "$x$a, hush)$x$", "'a'\n'hush'", "hush", "***'hush'", "'a' /* password = 'hush' */", "'hush"]
-        {
-            let shown = without_secrets(&format!("CREATE SINK k FROM t WITH (password = {value}, host = h)")).into_owned();
+        for value in [
+            "'it''s hush'",
+            "E'a\\'hush'",
+            "$x$a, hush)$x$",
+            "'a'\n'hush'",
+            "hush",
+            "***'hush'",
+            "'a' /* password = 'hush' */",
+            "'hush",
+        ] {
+            let shown = without_secrets(&format!(
+                "CREATE SINK k FROM t WITH (password = {value}, host = h)"
+            ))
+            .into_owned();
             assert!(!shown.contains("hush"), "{shown}");
         }
         for text in [
@@ -552,7 +703,8 @@ mod tests {
             "ALTR USER u PASSWORD 'hush",
             "ALTER USER u PASSWORD 'hush",
         ] {
-            let shown = format!("{} {:?}", unparsed_without_secrets(text), parse(text).unwrap_err());
+            let shown =
+                format!("{} {:?}", unparsed_without_secrets(text), parse(text).unwrap_err());
             assert!(!shown.contains("hush"), "{shown}");
         }
         assert_eq!(unparsed_without_secrets("SELECT 'a' FROM FROM"), "SELECT 'a' FROM FROM");
@@ -560,8 +712,10 @@ mod tests {
 
     #[test]
     fn a_stored_query_is_as_written() {
-        let text =
-            "CREATE SINK k AS SELECT openai_embedding('{\"api_key\": \"a\"}', b) FROM t WHERE is_secret = false WITH (password = '%')";
-        assert_eq!(definition(RelationKind::Sink, &text.replace('%', "hush")), text.replace('%', REDACTED));
+        let text = "CREATE SINK k AS SELECT openai_embedding('{\"api_key\": \"a\"}', b) FROM t WHERE is_secret = false WITH (password = '%')";
+        assert_eq!(
+            definition(RelationKind::Sink, &text.replace('%', "hush")),
+            text.replace('%', REDACTED)
+        );
     }
 }

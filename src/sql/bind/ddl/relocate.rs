@@ -24,59 +24,113 @@ fn check_schema(binder: &Binder<'_>, name: &str) -> Result<()> {
         schemas::check_name(name).is_err() || name == REQUESTS_SCHEMA,
         "moving objects into or out of a system or temporary schema",
     )])?;
-    let missing = || Error::user(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{name}\" does not exist"));
+    let missing =
+        || Error::user(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{name}\" does not exist"));
     binder.schema_exists(name).then_some(()).ok_or_else(missing)
 }
 
-pub(super) fn bind_set_schema(binder: &Binder<'_>, name: &ObjectName, schema: &str, if_exists: bool) -> Result<BoundStatement> {
+pub(super) fn bind_set_schema(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    schema: &str,
+    if_exists: bool,
+) -> Result<BoundStatement> {
     let named = match binder.relation(name) {
-        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag: "ALTER TABLE" }),
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => {
+            return Ok(BoundStatement::Nothing { tag: "ALTER TABLE" });
+        }
         found => found?,
     };
     binder.check_relation_owner(named.id)?;
     [&named.schema_name, schema].into_iter().try_for_each(|schema| check_schema(binder, schema))?;
-    let table_of = |relation: &Relation| relation.index.as_ref().map(|index| index.table).or(relation.owning_table());
-    refuse(&[(table_of(&named).is_some(), "moving an index or an owned sequence without its table")])?;
+    let table_of = |relation: &Relation| {
+        relation.index.as_ref().map(|index| index.table).or(relation.owning_table())
+    };
+    refuse(&[(
+        table_of(&named).is_some(),
+        "moving an index or an owned sequence without its table",
+    )])?;
     let tag = alter_tag(named.kind);
     if named.schema_name == schema {
         return Ok(BoundStatement::Nothing { tag });
     }
-    let attached = binder
-        .context
-        .catalog
-        .relations
-        .values()
-        .filter(|other| table_of(other) == Some(named.id) && other.schema_name == named.schema_name);
+    let attached = binder.context.catalog.relations.values().filter(|other| {
+        table_of(other) == Some(named.id) && other.schema_name == named.schema_name
+    });
     let moved = std::iter::once(named.id).chain(attached.map(|relation| relation.id)).collect();
-    Ok(DdlStatement::of_change(tag, relocation(binder, &named.schema_name, schema, Some(moved))?, false).into())
+    Ok(DdlStatement::of_change(
+        tag,
+        relocation(binder, &named.schema_name, schema, Some(moved))?,
+        false,
+    )
+    .into())
 }
 
-pub(super) fn bind_rename_schema(binder: &Binder<'_>, old: &str, new: &str) -> Result<BoundStatement> {
+pub(super) fn bind_rename_schema(
+    binder: &Binder<'_>,
+    old: &str,
+    new: &str,
+) -> Result<BoundStatement> {
     check_schema(binder, old)?;
     binder.check_owner(&PrivilegeObject::Schema(old.to_owned()))?;
     schemas::check_name(new)?;
-    refuse(&[(old == DEFAULT_SCHEMA, "renaming the schema public"), (new == REQUESTS_SCHEMA, "this schema name")])?;
+    refuse(&[
+        (old == DEFAULT_SCHEMA, "renaming the schema public"),
+        (new == REQUESTS_SCHEMA, "this schema name"),
+    ])?;
     if binder.schema_exists(new) {
-        return Err(Error::user(SqlState::DUPLICATE_SCHEMA, format!("schema \"{new}\" already exists")));
+        return Err(Error::user(
+            SqlState::DUPLICATE_SCHEMA,
+            format!("schema \"{new}\" already exists"),
+        ));
     }
     Ok(DdlStatement::of_change("ALTER SCHEMA", relocation(binder, old, new, None)?, false).into())
 }
 
-fn relocation(binder: &Binder<'_>, old: &str, new: &str, moved: Option<Vec<ObjectId>>) -> Result<CatalogChange> {
+fn relocation(
+    binder: &Binder<'_>,
+    old: &str,
+    new: &str,
+    moved: Option<Vec<ObjectId>>,
+) -> Result<CatalogChange> {
     let before = binder.context.catalog;
-    let is_moved = |relation: &Relation| relation.schema_name == old && moved.as_ref().is_none_or(|ids| ids.contains(&relation.id));
+    let is_moved = |relation: &Relation| {
+        relation.schema_name == old && moved.as_ref().is_none_or(|ids| ids.contains(&relation.id))
+    };
     let mut after = before.clone();
     after.schemas.push(new.to_owned());
     after.relations.update_where(is_moved, |relation| new.clone_into(&mut relation.schema_name));
-    let plan = Relocation { before, after, moved: before.relations.values().filter(|relation| is_moved(relation)).collect(), new };
+    let plan = Relocation {
+        before,
+        after,
+        moved: before.relations.values().filter(|relation| is_moved(relation)).collect(),
+        new,
+    };
     plan.moved.iter().try_for_each(|relation| plan.check(binder, relation))?;
-    Ok(CatalogChange::Relocate { rewritten: plan.all_rewritten()?, schemas: [old.to_owned(), new.to_owned()], moved })
+    Ok(CatalogChange::Relocate {
+        rewritten: plan.all_rewritten()?,
+        schemas: [old.to_owned(), new.to_owned()],
+        moved,
+    })
 }
 
 /// Gives columns and expressions the name that a type or sequence has in `after`.
-pub(super) fn following_rename(binder: &Binder<'_>, renamed: &Arc<Relation>, after: Catalog) -> Result<CatalogChange> {
-    let plan = Relocation { before: binder.context.catalog, after, moved: vec![renamed], new: &renamed.schema_name };
-    Ok(CatalogChange::Relocate { rewritten: plan.all_rewritten()?, schemas: [plan.new; 2].map(str::to_owned), moved: Some(Vec::new()) })
+pub(super) fn following_rename(
+    binder: &Binder<'_>,
+    renamed: &Arc<Relation>,
+    after: Catalog,
+) -> Result<CatalogChange> {
+    let plan = Relocation {
+        before: binder.context.catalog,
+        after,
+        moved: vec![renamed],
+        new: &renamed.schema_name,
+    };
+    Ok(CatalogChange::Relocate {
+        rewritten: plan.all_rewritten()?,
+        schemas: [plan.new; 2].map(str::to_owned),
+        moved: Some(Vec::new()),
+    })
 }
 
 struct Relocation<'a> {
@@ -96,15 +150,18 @@ impl Relocation<'_> {
                 format!("relation \"{}\" already exists in schema \"{}\"", moved.name, self.new),
             ));
         }
-        let [old_path, new_path] = [&moved.schema_name, self.new].map(|schema| stored_names::search_path(schema, None));
-        let is_ambiguous =
-            ViewOptions::of(moved).search_path.is_none() && DependencyNames::of(moved, self.before).differ(&old_path, &new_path);
+        let [old_path, new_path] =
+            [&moved.schema_name, self.new].map(|schema| stored_names::search_path(schema, None));
+        let is_ambiguous = ViewOptions::of(moved).search_path.is_none()
+            && DependencyNames::of(moved, self.before).differ(&old_path, &new_path);
         let is_broken = |user: &&Arc<Relation>| match &user.function {
             Some(function) => !functions::still_binds(&binder.in_catalog(&self.after), function),
             None if user.id == moved.id => is_ambiguous,
             None => moved.kind == RelationKind::Function && user.query.is_some(),
         };
-        let Some(user) = self.before.dependents(moved.id).chain([moved]).find(is_broken) else { return Ok(()) };
+        let Some(user) = self.before.dependents(moved.id).chain([moved]).find(is_broken) else {
+            return Ok(());
+        };
         let message = format!(
             "cannot move {} {}: the definition of {} {} relies on its schema",
             moved.kind.name(),
@@ -112,20 +169,29 @@ impl Relocation<'_> {
             user.kind.name(),
             user.name
         );
-        Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop that first, and create it again."))
+        Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+            .with_hint("Drop that first, and create it again."))
     }
 
     /// Makes an expression of a relation name the same functions, types and sequences after the move.
     fn rewrite(&self, text: &mut String, of: &Relation) {
         let full = qualify::qualified(text, self.before, Some(of), &[]);
-        let name =
-            |token: &Token| if let Token::Word(word) = token { fold(&word.value, word.quote_style.is_some()) } else { String::new() };
+        let name = |token: &Token| {
+            if let Token::Word(word) = token {
+                fold(&word.value, word.quote_style.is_some())
+            } else {
+                String::new()
+            }
+        };
         let edit = |tokens: &[(Token, std::ops::Range<usize>)]| match tokens {
             [(schema, bytes), (Token::Period, _), (object, last)] => {
                 let is_named = |moved: &&Arc<Relation>| {
-                    moved.schema_name == name(schema) && *moved.function.as_ref().map_or(&moved.name, |of| &of.name) == name(object)
+                    moved.schema_name == name(schema)
+                        && *moved.function.as_ref().map_or(&moved.name, |of| &of.name)
+                            == name(object)
                 };
-                let now = self.after.relations.get(&self.moved.iter().copied().find(is_named)?.id)?;
+                let now =
+                    self.after.relations.get(&self.moved.iter().copied().find(is_named)?.id)?;
                 Some(if now.function.is_some() {
                     (bytes.clone(), quote_ident(self.new).into_owned())
                 } else {
@@ -135,8 +201,19 @@ impl Relocation<'_> {
             [(call, _), (Token::LParen, _), (Token::SingleQuotedString(sequence), bytes)]
                 if matches!(&*name(call), "nextval" | "currval") =>
             {
-                let sequence = self.before.named(sequence, &[]).filter(|found| self.moved.contains(found))?;
-                Some((bytes.clone(), format!("'{}'", self.after.relations.get(&sequence.id)?.qualified_name().replace('\'', "''"))))
+                let sequence =
+                    self.before.named(sequence, &[]).filter(|found| self.moved.contains(found))?;
+                Some((
+                    bytes.clone(),
+                    format!(
+                        "'{}'",
+                        self.after
+                            .relations
+                            .get(&sequence.id)?
+                            .qualified_name()
+                            .replace('\'', "''")
+                    ),
+                ))
             }
             _ => None,
         };
@@ -147,19 +224,33 @@ impl Relocation<'_> {
     }
 
     fn rename_type(&self, name: &mut String, id: ObjectId) {
-        self.after.relations.get(&id).into_iter().for_each(|of| *name = user_types::display_name(of));
+        self.after
+            .relations
+            .get(&id)
+            .into_iter()
+            .for_each(|of| *name = user_types::display_name(of));
     }
 
     fn rewrite_domain(&self, domain: &mut Arc<DomainType>, of: &Relation) {
         let domain = Arc::make_mut(domain);
         let own = self.before.relations.get(&domain.of.id).map_or(of, AsRef::as_ref);
         self.rename_type(&mut domain.of.name, own.id);
-        domain.checks.iter_mut().map(|check| &mut check.condition.sql).chain(&mut domain.default).for_each(|text| self.rewrite(text, own));
+        domain
+            .checks
+            .iter_mut()
+            .map(|check| &mut check.condition.sql)
+            .chain(&mut domain.default)
+            .for_each(|text| self.rewrite(text, own));
         domain.parent.iter_mut().for_each(|parent| self.rewrite_domain(parent, of));
     }
 
     fn rewrite_column(&self, column: &mut ColumnDef, of: &Relation) {
-        column.default.iter_mut().chain(&mut column.generated).chain(&mut column.missing_value).for_each(|text| self.rewrite(text, of));
+        column
+            .default
+            .iter_mut()
+            .chain(&mut column.generated)
+            .chain(&mut column.missing_value)
+            .for_each(|text| self.rewrite(text, of));
         column.domain.iter_mut().for_each(|domain| self.rewrite_domain(domain, of));
         if let Some(declared) = column.declared.as_mut().map(Arc::make_mut) {
             if !declared.name.is_empty() {
@@ -173,7 +264,9 @@ impl Relocation<'_> {
     fn all_rewritten(&self) -> Result<Vec<Relation>> {
         let mut rewritten = Vec::new();
         for (was, now) in self.before.relations.values().zip(self.after.relations.values()) {
-            rewritten.extend(Some(self.rewritten(was, Relation::clone(now))?).filter(|now| *now != **was));
+            rewritten.extend(
+                Some(self.rewritten(was, Relation::clone(now))?).filter(|now| *now != **was),
+            );
         }
         Ok(rewritten)
     }
@@ -182,11 +275,16 @@ impl Relocation<'_> {
         now.columns.iter_mut().for_each(|column| self.rewrite_column(column, was));
         now.rules.checks.iter_mut().for_each(|check| self.rewrite(&mut check.condition.sql, was));
         if let Some(details) = now.index.as_mut().map(|index| &mut index.details) {
-            let keys =
-                details.keys.iter_mut().filter_map(|key| if let KeyPart::Expression(expr) = &mut key.value { Some(expr) } else { None });
+            let keys = details.keys.iter_mut().filter_map(|key| {
+                if let KeyPart::Expression(expr) = &mut key.value { Some(expr) } else { None }
+            });
             keys.chain(&mut details.predicate).for_each(|expr| self.rewrite(&mut expr.sql, was));
         }
-        if let Some((index, table)) = now.index.as_ref().and_then(|index| Some((index, self.after.relations.get(&index.table)?))) {
+        if let Some((index, table)) = now
+            .index
+            .as_ref()
+            .and_then(|index| Some((index, self.after.relations.get(&index.table)?)))
+        {
             if now != *was {
                 now.definition = index.definition(&now.name, table);
             }
@@ -194,9 +292,13 @@ impl Relocation<'_> {
             let statements = parse(&was.definition)?;
             let edits = statements.iter().filter_map(|statement| {
                 let name = idents(rename::subject(&statement.tree)?);
-                Some((bytes_of(&statement.positions, &name), format!("{}.{}", quote_ident(self.new), name.last()?)))
+                Some((
+                    bytes_of(&statement.positions, &name),
+                    format!("{}.{}", quote_ident(self.new), name.last()?),
+                ))
             });
-            now.definition = edited(&was.definition, edits.collect()).ok_or_else(|| Error::internal("names overlap"))?;
+            now.definition = edited(&was.definition, edits.collect())
+                .ok_or_else(|| Error::internal("names overlap"))?;
         }
         Ok(now)
     }

@@ -20,7 +20,11 @@ fn invalid(message: String) -> Error {
 }
 
 /// Applies sequence options. Omitted ones keep their previous value or PostgreSQL's default.
-fn defined(options: &SequenceOptions, before: Option<&Sequence>, default_type: DataType) -> Result<Sequence> {
+fn defined(
+    options: &SequenceOptions,
+    before: Option<&Sequence>,
+    default_type: DataType,
+) -> Result<Sequence> {
     let data_type = match &options.data_type {
         Some(of) => types::arrow_type(of)?,
         None => before.map_or(default_type, |b| b.data_type.clone()),
@@ -36,18 +40,29 @@ fn defined(options: &SequenceOptions, before: Option<&Sequence>, default_type: D
         return Err(invalid("INCREMENT must not be zero".into()));
     }
     // Changing the type or direction resets the bounds.
-    let before_bounds = before.filter(|b| b.data_type == data_type && (b.increment > 0) == (increment > 0));
-    let min = options.min.unwrap_or_else(|| before_bounds.map(|b| b.min)).unwrap_or(if increment > 0 { 1 } else { smallest });
-    let max = options.max.unwrap_or_else(|| before_bounds.map(|b| b.max)).unwrap_or(if increment > 0 { largest } else { -1 });
+    let before_bounds =
+        before.filter(|b| b.data_type == data_type && (b.increment > 0) == (increment > 0));
+    let min = options
+        .min
+        .unwrap_or_else(|| before_bounds.map(|b| b.min))
+        .unwrap_or(if increment > 0 { 1 } else { smallest });
+    let max = options
+        .max
+        .unwrap_or_else(|| before_bounds.map(|b| b.max))
+        .unwrap_or(if increment > 0 { largest } else { -1 });
     for (name, value) in [("MINVALUE", min), ("MAXVALUE", max)] {
         if !(smallest..=largest).contains(&value) {
-            return Err(invalid(format!("{name} ({value}) is out of range for sequence data type {}", sql_types::short_name(&data_type))));
+            return Err(invalid(format!(
+                "{name} ({value}) is out of range for sequence data type {}",
+                sql_types::short_name(&data_type)
+            )));
         }
     }
     if min >= max {
         return Err(invalid(format!("MINVALUE ({min}) must be less than MAXVALUE ({max})")));
     }
-    let start = options.start.or(before.map(|b| b.start)).unwrap_or(if increment > 0 { min } else { max });
+    let start =
+        options.start.or(before.map(|b| b.start)).unwrap_or(if increment > 0 { min } else { max });
     let cache = options.cache.or(before.map(|b| b.cache)).unwrap_or(1);
     if cache < 1 {
         return Err(invalid(format!("CACHE ({cache}) must be greater than zero")));
@@ -60,26 +75,48 @@ fn defined(options: &SequenceOptions, before: Option<&Sequence>, default_type: D
     for (name, value) in [("START", Some(start)), ("RESTART", next)] {
         let Some(value) = value else { continue };
         if value < min {
-            return Err(invalid(format!("{name} value ({value}) cannot be less than MINVALUE ({min})")));
+            return Err(invalid(format!(
+                "{name} value ({value}) cannot be less than MINVALUE ({min})"
+            )));
         }
         if value > max {
-            return Err(invalid(format!("{name} value ({value}) cannot be greater than MAXVALUE ({max})")));
+            return Err(invalid(format!(
+                "{name} value ({value}) cannot be greater than MAXVALUE ({max})"
+            )));
         }
     }
     let cycles = options.cycles.or(before.map(|b| b.cycles)).unwrap_or(false);
     let is_called = options.restart.is_none() && before.is_some_and(|b| b.is_called);
-    Ok(Sequence { data_type, start, increment, min, max, cache, cycles, next, is_called, owner: before.and_then(|b| b.owner.clone()) })
+    Ok(Sequence {
+        data_type,
+        start,
+        increment,
+        min,
+        max,
+        cache,
+        cycles,
+        next,
+        is_called,
+        owner: before.and_then(|b| b.owner.clone()),
+    })
 }
 
 /// The statement that would make a sequence.
 fn definition(name: &str, sequence: &Sequence) -> String {
-    format!("CREATE SEQUENCE {name} AS {} {}", sql_types::short_name(&sequence.data_type), options_clause(sequence))
+    format!(
+        "CREATE SEQUENCE {name} AS {} {}",
+        sql_types::short_name(&sequence.data_type),
+        options_clause(sequence)
+    )
 }
 
 /// All options but the type.
 pub(super) fn options_clause(s: &Sequence) -> String {
     let cycle = if s.cycles { " CYCLE" } else { "" };
-    format!("INCREMENT BY {} MINVALUE {} MAXVALUE {} START WITH {} CACHE {}{cycle}", s.increment, s.min, s.max, s.start, s.cache)
+    format!(
+        "INCREMENT BY {} MINVALUE {} MAXVALUE {} START WITH {} CACHE {}{cycle}",
+        s.increment, s.min, s.max, s.start, s.cache
+    )
 }
 
 pub(crate) fn bind_create(
@@ -95,29 +132,53 @@ pub(crate) fn bind_create(
     let mut sequence = defined(options, None, DataType::Int64)?;
     sequence.owner = owner(binder, options)?.flatten();
     relation.sequence = Some(sequence);
-    let create = CreateRelation { relation, graph: None, exists: false, if_not_exists, notices: Vec::new(), sequences: Vec::new() };
+    let create = CreateRelation {
+        relation,
+        graph: None,
+        exists: false,
+        if_not_exists,
+        notices: Vec::new(),
+        sequences: Vec::new(),
+    };
     Ok(BoundStatement::CreateRelation(Box::new(create)))
 }
 
-pub(crate) fn bind_alter(binder: &Binder<'_>, name: &ObjectName, options: &SequenceOptions, if_exists: bool) -> Result<BoundStatement> {
+pub(crate) fn bind_alter(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    options: &SequenceOptions,
+    if_exists: bool,
+) -> Result<BoundStatement> {
     const TAG: &str = "ALTER SEQUENCE";
     let relation = match binder.relation(name) {
-        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag: TAG }),
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => {
+            return Ok(BoundStatement::Nothing { tag: TAG });
+        }
         found => found?,
     };
     let Some(from) = &relation.sequence else {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a sequence", relation.name)));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a sequence", relation.name),
+        ));
     };
     let mut to = defined(options, Some(from), DataType::Int64)?;
     if let Some(owner) = owner(binder, options)? {
         to.owner = owner;
     }
-    let change = CatalogChange::SetSequence { relation: relation.id, from: Box::new(from.clone()), to: Box::new(to) };
+    let change = CatalogChange::SetSequence {
+        relation: relation.id,
+        from: Box::new(from.clone()),
+        to: Box::new(to),
+    };
     Ok(DdlStatement::of_change(TAG, change, false).into())
 }
 
 /// The table and column of OWNED BY; `Some(None)`: OWNED BY NONE.
-fn owner(binder: &Binder<'_>, options: &SequenceOptions) -> Result<Option<Option<(ObjectId, String)>>> {
+fn owner(
+    binder: &Binder<'_>,
+    options: &SequenceOptions,
+) -> Result<Option<Option<(ObjectId, String)>>> {
     let Some(owner) = &options.owner else { return Ok(None) };
     let Some(owner) = owner else { return Ok(Some(None)) };
     let Some((column, table)) = owner.0.split_last().filter(|(_, table)| !table.is_empty()) else {
@@ -125,17 +186,25 @@ fn owner(binder: &Binder<'_>, options: &SequenceOptions) -> Result<Option<Option
         return Err(Error::user(SqlState::SYNTAX_ERROR, "invalid OWNED BY option").with_hint(hint));
     };
     let relation = binder.relation(&ObjectName(table.to_vec()))?;
-    let column = column.as_ident().map(|i| crate::parse::fold(&i.value, i.quote_style.is_some())).unwrap_or_default();
+    let column = column
+        .as_ident()
+        .map(|i| crate::parse::fold(&i.value, i.quote_style.is_some()))
+        .unwrap_or_default();
     dml::column_position(&relation, &column)?;
     Ok(Some(Some((relation.id, column))))
 }
 
 /// The sequences of a new table's columns; the columns get their defaults.
-pub(crate) fn of_columns(binder: &Binder<'_>, tree: &CreateTree, table: &mut Relation) -> Result<Vec<Relation>> {
+pub(crate) fn of_columns(
+    binder: &Binder<'_>,
+    tree: &CreateTree,
+    table: &mut Relation,
+) -> Result<Vec<Relation>> {
     let mut sequences: Vec<Relation> = Vec::new();
     for (position, column) in tree.columns.iter().enumerate() {
         let Some(numbered) = &column.numbered else { continue };
-        let sequence = of_column(binder, table, position, numbered, &sequences).map_err(|e| e.with_position(column.name.position))?;
+        let sequence = of_column(binder, table, position, numbered, &sequences)
+            .map_err(|e| e.with_position(column.name.position))?;
         table.columns[position].nullable = false;
         sequences.push(sequence);
     }
@@ -152,7 +221,10 @@ pub(super) fn of_column(
 ) -> Result<Relation> {
     let column = &mut table.columns[position];
     if column.default.is_some() || column.generated.is_some() {
-        let message = format!("multiple default values specified for column \"{}\" of table \"{}\"", column.name, table.name);
+        let message = format!(
+            "multiple default values specified for column \"{}\" of table \"{}\"",
+            column.name, table.name
+        );
         return Err(Error::user(SqlState::SYNTAX_ERROR, message));
     }
     if !matches!(column.data_type, DataType::Int16 | DataType::Int32 | DataType::Int64) {
@@ -160,20 +232,31 @@ pub(super) fn of_column(
     }
     let mut sequence = defined(&numbered.options, None, column.data_type.clone())?;
     sequence.owner = Some((table.id, column.name.clone()));
-    let is_taken =
-        |name: &str| binder.context.catalog.find_any(&table.schema_name, name).is_some() || others.iter().any(|s| s.name == name);
+    let is_taken = |name: &str| {
+        binder.context.catalog.find_any(&table.schema_name, name).is_some()
+            || others.iter().any(|s| s.name == name)
+    };
     let name = match &numbered.options.name {
         Some(name) => binder.qualified(name)?.name,
         None => free_name(&table.name, &column.name, "seq", is_taken),
     };
-    (column.identity, column.default) = (numbered.identity, Some(next_of(&table.schema_name, &name)));
+    (column.identity, column.default) =
+        (numbered.identity, Some(next_of(&table.schema_name, &name)));
     let definition = definition(&quoted(&name), &sequence);
-    let relation = binder.new_relation(QualifiedName { schema: Some(table.schema_name.clone()), name }, RelationKind::Sequence);
+    let relation = binder.new_relation(
+        QualifiedName { schema: Some(table.schema_name.clone()), name },
+        RelationKind::Sequence,
+    );
     Ok(Relation { definition, sequence: Some(sequence), owner: table.owner.clone(), ..relation })
 }
 
 /// `table_column_seq` (or another word), shortened as Postgres does, with a number if that is taken.
-pub(crate) fn free_name(table: &str, column: &str, what: &str, is_taken: impl Fn(&str) -> bool) -> String {
+pub(crate) fn free_name(
+    table: &str,
+    column: &str,
+    what: &str,
+    is_taken: impl Fn(&str) -> bool,
+) -> String {
     for number in 0u32.. {
         let end = if number == 0 { format!("_{what}") } else { format!("_{what}{number}") };
         let room = MAX_NAME - 1 - end.len();
@@ -183,7 +266,11 @@ pub(crate) fn free_name(table: &str, column: &str, what: &str, is_taken: impl Fn
             let last = longer.char_indices().last().map_or(0, |(at, _)| at);
             *longer = &longer[..last];
         }
-        let name = if column.is_empty() { format!("{first}{end}") } else { format!("{first}_{second}{end}") };
+        let name = if column.is_empty() {
+            format!("{first}{end}")
+        } else {
+            format!("{first}_{second}{end}")
+        };
         if !is_taken(&name) {
             return name;
         }
@@ -202,8 +289,12 @@ fn quoted(name: &str) -> String {
 pub(super) fn check_defaults(binder: &Binder<'_>, columns: &[ColumnDef]) -> Result<()> {
     let defaults = || columns.iter().filter_map(|column| column.default.as_deref());
     for sequence in columns.iter().filter_map(|column| of_default(binder, column).ok().flatten()) {
-        if defaults().any(|text| text.contains("currval") && text.contains(&format!("{}'", sequence.name))) {
-            return Err(Error::unsupported("a DEFAULT with currval of a sequence that numbers the same table is not supported"));
+        if defaults()
+            .any(|text| text.contains("currval") && text.contains(&format!("{}'", sequence.name)))
+        {
+            return Err(Error::unsupported(
+                "a DEFAULT with currval of a sequence that numbers the same table is not supported",
+            ));
         }
     }
     Ok(())
@@ -211,17 +302,25 @@ pub(super) fn check_defaults(binder: &Binder<'_>, columns: &[ColumnDef]) -> Resu
 
 /// The default of a column that a sequence numbers.
 pub(crate) fn next_of(schema: &str, name: &str) -> String {
-    let schema = if schema == DEFAULT_SCHEMA { String::new() } else { format!("{}.", quoted(schema)) };
+    let schema =
+        if schema == DEFAULT_SCHEMA { String::new() } else { format!("{}.", quoted(schema)) };
     format!("nextval('{}'::regclass)", format!("{schema}{}", quoted(name)).replace('\'', "''"))
 }
 
 /// The sequence of a `nextval` default; `None` for other defaults.
 pub(crate) fn of_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Option<Arc<Relation>>> {
-    let Some(text) = column.default.as_deref().filter(|text| text.contains("nextval")) else { return Ok(None) };
+    let Some(text) = column.default.as_deref().filter(|text| text.contains("nextval")) else {
+        return Ok(None);
+    };
     let ast::Expr::Function(call) = dml::parse_expr(text)? else { return Ok(None) };
     let ast::FunctionArguments::List(arguments) = &call.args else { return Ok(None) };
-    let is_next = matches!(call.name.to_string().to_lowercase().as_str(), "nextval" | "pg_catalog.nextval");
-    let [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(argument))] = arguments.args.as_slice() else { return Ok(None) };
+    let is_next =
+        matches!(call.name.to_string().to_lowercase().as_str(), "nextval" | "pg_catalog.nextval");
+    let [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(argument))] =
+        arguments.args.as_slice()
+    else {
+        return Ok(None);
+    };
     let mut argument = argument;
     while let ast::Expr::Cast { expr, .. } | ast::Expr::Nested(expr) = argument {
         argument = expr;
@@ -231,31 +330,64 @@ pub(crate) fn of_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Opti
     if !is_next {
         return Ok(None);
     }
-    let found = binder.context.catalog.named(name, binder.context.search_path).filter(|r| r.sequence.is_some());
-    let missing = || Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"));
+    let found = binder
+        .context
+        .catalog
+        .named(name, binder.context.search_path)
+        .filter(|r| r.sequence.is_some());
+    let missing =
+        || Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"));
     Ok(Some(found.cloned().ok_or_else(missing)?))
 }
 
 /// An identity column that is GENERATED ALWAYS takes no value.
 pub(crate) fn check_generated_always(relation: &Relation, targets: &[usize]) -> Result<()> {
-    let Some(column) = targets.iter().map(|t| &relation.columns[*t]).find(|c| c.identity == Some(IdentityGeneration::Always)) else {
+    let Some(column) = targets
+        .iter()
+        .map(|t| &relation.columns[*t])
+        .find(|c| c.identity == Some(IdentityGeneration::Always))
+    else {
         return Ok(());
     };
-    Err(Error::user(SqlState("428C9"), format!("cannot insert a non-DEFAULT value into column \"{}\"", column.name))
-        .with_detail(format!("Column \"{}\" is an identity column defined as GENERATED ALWAYS.", column.name))
-        .with_hint("Use OVERRIDING SYSTEM VALUE to override."))
+    Err(Error::user(
+        SqlState("428C9"),
+        format!("cannot insert a non-DEFAULT value into column \"{}\"", column.name),
+    )
+    .with_detail(format!(
+        "Column \"{}\" is an identity column defined as GENERATED ALWAYS.",
+        column.name
+    ))
+    .with_hint("Use OVERRIDING SYSTEM VALUE to override."))
 }
 
 /// Refuses to drop a sequence that a remaining table's default uses.
-pub(crate) fn check_unused(binder: &Binder<'_>, sequence: &Relation, dropped: &[ObjectId]) -> Result<()> {
-    for table in binder.context.catalog.relations.values().filter(|r| r.kind == RelationKind::Table && !dropped.contains(&r.id)) {
+pub(crate) fn check_unused(
+    binder: &Binder<'_>,
+    sequence: &Relation,
+    dropped: &[ObjectId],
+) -> Result<()> {
+    for table in binder
+        .context
+        .catalog
+        .relations
+        .values()
+        .filter(|r| r.kind == RelationKind::Table && !dropped.contains(&r.id))
+    {
         for column in &table.columns {
-            let is_used = of_default(binder, column).ok().flatten().is_some_and(|s| s.id == sequence.id);
+            let is_used =
+                of_default(binder, column).ok().flatten().is_some_and(|s| s.id == sequence.id);
             if is_used {
-                let message = format!("cannot drop sequence {} because other objects depend on it", sequence.name);
-                let detail =
-                    format!("default value for column {} of table {} depends on sequence {}", column.name, table.name, sequence.name);
-                return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_detail(detail).with_hint("Drop the table."));
+                let message = format!(
+                    "cannot drop sequence {} because other objects depend on it",
+                    sequence.name
+                );
+                let detail = format!(
+                    "default value for column {} of table {} depends on sequence {}",
+                    column.name, table.name, sequence.name
+                );
+                return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+                    .with_detail(detail)
+                    .with_hint("Drop the table."));
             }
         }
     }

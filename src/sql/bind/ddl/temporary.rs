@@ -23,28 +23,33 @@ pub(crate) fn is_temporary(schema: &str) -> bool {
 }
 
 pub(crate) fn bind_table(binder: &Binder<'_>, tree: &CreateTree) -> Result<BoundStatement> {
-    let bound =
-        in_own_schema(binder, &tree.name, |binder, name| binder.bind_create(&CreateTree { name, temporary: false, ..tree.clone() }))?;
+    let bound = in_own_schema(binder, &tree.name, |binder, name| {
+        binder.bind_create(&CreateTree { name, temporary: false, ..tree.clone() })
+    })?;
     if !tree.is_dropped_at_commit {
         return Ok(bound);
     }
-    let mut ddl =
-        as_steps(bound).map_err(|_| Error::unsupported("ON COMMIT DROP for a table without declared columns is not supported"))?;
+    let mut ddl = as_steps(bound).map_err(|_| {
+        Error::unsupported("ON COMMIT DROP for a table without declared columns is not supported")
+    })?;
     ddl.steps.push(DdlStep::DropAtCommit);
     Ok(ddl.into())
 }
 
 pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<BoundStatement> {
-    in_own_schema(binder, &tree.name, |binder, name| super::create::bind_view(binder, &CreateViewTree { name, ..tree.clone() }))
+    in_own_schema(binder, &tree.name, |binder, name| {
+        super::create::bind_view(binder, &CreateViewTree { name, ..tree.clone() })
+    })
 }
 
 /// Returns `Err` with the statement if its columns must still be discovered.
 fn as_steps(bound: BoundStatement) -> std::result::Result<DdlStatement, Box<BoundStatement>> {
     match bound {
         BoundStatement::Ddl(ddl) => Ok(*ddl),
-        BoundStatement::CreateRelation(create) => {
-            Ok(DdlStatement::new(format!("CREATE {}", create.relation.kind.name().to_uppercase()), vec![DdlStep::Create(create)]))
-        }
+        BoundStatement::CreateRelation(create) => Ok(DdlStatement::new(
+            format!("CREATE {}", create.relation.kind.name().to_uppercase()),
+            vec![DdlStep::Create(create)],
+        )),
         other => Err(Box::new(other)),
     }
 }

@@ -7,7 +7,12 @@ use eddyline_types::{Error, Result, SqlState, time_zone};
 use std::sync::Arc;
 
 pub(super) fn label(option: &str) -> Result<Option<Arc<str>>> {
-    let unknown = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("time zone \"{option}\" not recognized"));
+    let unknown = || {
+        Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("time zone \"{option}\" not recognized"),
+        )
+    };
     Ok(time_zone::label(&time_zone::setting(option).ok_or_else(unknown)?))
 }
 
@@ -21,11 +26,18 @@ impl Binder<'_> {
             _ => None,
         };
         let zone = self.zone.as_ref().filter(|_| self.parsed.tree.zone_option().is_none());
-        let options = zone.map(|zone| ("timezone", zone.trim_start_matches(':'))).into_iter().chain(further);
-        let options: Vec<String> = options.map(|(name, value)| format!("{name} = '{}'", value.replace('\'', "''"))).collect();
+        let options =
+            zone.map(|zone| ("timezone", zone.trim_start_matches(':'))).into_iter().chain(further);
+        let options: Vec<String> = options
+            .map(|(name, value)| format!("{name} = '{}'", value.replace('\'', "''")))
+            .collect();
         if let Some(at) = place.filter(|_| !options.is_empty()) {
             let option = options.join(", ");
-            let (skip, added) = if text[at..].starts_with('(') { (1, format!("{option}, ")) } else { (0, format!("WITH ({option}) ")) };
+            let (skip, added) = if text[at..].starts_with('(') {
+                (1, format!("{option}, "))
+            } else {
+                (0, format!("WITH ({option}) "))
+            };
             text.insert_str(at + skip, &added);
         }
         text
@@ -35,6 +47,9 @@ impl Binder<'_> {
         if !view.definition.to_lowercase().contains("timezone") {
             return Ok(None);
         }
-        parse(&view.definition)?.first().and_then(|parsed| parsed.tree.zone_option()).map_or(Ok(None), label)
+        parse(&view.definition)?
+            .first()
+            .and_then(|parsed| parsed.tree.zone_option())
+            .map_or(Ok(None), label)
     }
 }

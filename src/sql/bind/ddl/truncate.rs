@@ -12,17 +12,31 @@ use std::sync::Arc;
 
 pub(crate) fn bind(binder: &Binder<'_>, truncate: &ast::Truncate) -> Result<BoundStatement> {
     let catalog = binder.context.catalog;
-    let mut tables: Vec<Arc<Relation>> = truncate.table_names.iter().map(|t| binder.target(&t.name, "truncate")).collect::<Result<_>>()?;
+    let mut tables: Vec<Arc<Relation>> = truncate
+        .table_names
+        .iter()
+        .map(|t| binder.target(&t.name, "truncate"))
+        .collect::<Result<_>>()?;
     let mut notices = Vec::new();
     let unlisted = |tables: &[Arc<Relation>]| {
         let is_unlisted = |child: &Relation| tables.iter().all(|table| table.id != child.id);
-        tables.iter().find_map(|table| Some((catalog.referencing(table.id).find(|(child, _)| is_unlisted(child))?.0, table.clone())))
+        tables.iter().find_map(|table| {
+            Some((
+                catalog.referencing(table.id).find(|(child, _)| is_unlisted(child))?.0,
+                table.clone(),
+            ))
+        })
     };
     while let Some((child, parent)) = unlisted(&tables) {
         if !matches!(truncate.cascade, Some(ast::CascadeOption::Cascade)) {
-            return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
-                .with_detail(format!("Table \"{}\" references \"{}\".", child.name, parent.name))
-                .with_hint(format!("Truncate table \"{}\" at the same time, or use TRUNCATE ... CASCADE.", child.name)));
+            return Err(Error::unsupported(
+                "cannot truncate a table referenced in a foreign key constraint",
+            )
+            .with_detail(format!("Table \"{}\" references \"{}\".", child.name, parent.name))
+            .with_hint(format!(
+                "Truncate table \"{}\" at the same time, or use TRUNCATE ... CASCADE.",
+                child.name
+            )));
         }
         notices.push(format!("truncate cascades to table \"{}\"", child.name));
         tables.push(child.clone());
@@ -35,17 +49,30 @@ pub(crate) fn bind(binder: &Binder<'_>, truncate: &ast::Truncate) -> Result<Boun
         let is_replaceable = catalog.codec >= ONLINE_CHANGES
             && table.spec.is_none()
             && catalog.dependents(table.id).all(|sink| sink.target_table() != Some(table.id));
-        let empty = Relation { id: NEW_RELATION, table: Some(crate::stream::MAIN_TABLE), ..Relation::clone(table) };
-        let graph = is_replaceable.then(|| crate::stream::table::plan_table(binder, &empty).ok()).flatten();
+        let empty = Relation {
+            id: NEW_RELATION,
+            table: Some(crate::stream::MAIN_TABLE),
+            ..Relation::clone(table)
+        };
+        let graph =
+            is_replaceable.then(|| crate::stream::table::plan_table(binder, &empty).ok()).flatten();
         steps.push(DdlStep::Clear(Box::new(dml::delete_all(binder, table)?), graph.map(Box::new)));
         if !matches!(truncate.identity, Some(ast::TruncateIdentityOption::Restart)) {
             continue;
         }
-        for (id, from) in
-            catalog.relations.values().filter(|r| r.owning_table() == Some(table.id)).filter_map(|r| Some((r.id, r.sequence.clone()?)))
+        for (id, from) in catalog
+            .relations
+            .values()
+            .filter(|r| r.owning_table() == Some(table.id))
+            .filter_map(|r| Some((r.id, r.sequence.clone()?)))
         {
-            let to = Box::new(Sequence { next: Some(from.start), is_called: false, ..from.clone() });
-            steps.push(DdlStep::Change(CatalogChange::SetSequence { relation: id, from: Box::new(from), to }));
+            let to =
+                Box::new(Sequence { next: Some(from.start), is_called: false, ..from.clone() });
+            steps.push(DdlStep::Change(CatalogChange::SetSequence {
+                relation: id,
+                from: Box::new(from),
+                to,
+            }));
         }
     }
     // A replacement gives sequences another owner.

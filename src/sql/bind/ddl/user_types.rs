@@ -15,7 +15,9 @@ use eddyline_protocol::domain_type::DomainType;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::sql_types::UserType;
 use eddyline_types::{Error, Result, SqlState};
-use sqlparser::ast::{self, AlterTypeAddValuePosition as Position, UserDefinedTypeRepresentation as Representation};
+use sqlparser::ast::{
+    self, AlterTypeAddValuePosition as Position, UserDefinedTypeRepresentation as Representation,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -29,42 +31,63 @@ fn checked(labels: Vec<String>) -> Result<Vec<String>> {
     for label in &labels {
         if label.len() > MAX_LABEL_BYTES {
             let error = Error::user(SqlState("42602"), format!("invalid enum label \"{label}\""));
-            return Err(error.with_detail(format!("Labels must be {MAX_LABEL_BYTES} bytes or less.")));
+            return Err(
+                error.with_detail(format!("Labels must be {MAX_LABEL_BYTES} bytes or less."))
+            );
         }
         if !seen.insert(label) {
-            return Err(Error::user(SqlState::DUPLICATE_OBJECT, format!("enum label \"{label}\" already exists")));
+            return Err(Error::user(
+                SqlState::DUPLICATE_OBJECT,
+                format!("enum label \"{label}\" already exists"),
+            ));
         }
     }
     Ok(labels)
 }
 
 pub(super) fn display_name(relation: &Relation) -> String {
-    let is_plain =
-        |name: &str| name.bytes().enumerate().all(|(at, b)| b.is_ascii_lowercase() || b == b'_' || (at > 0 && b.is_ascii_digit()));
-    let [schema, name] = [&relation.schema_name, &relation.name].map(|name| if is_plain(name) { name.clone() } else { quoted(name) });
+    let is_plain = |name: &str| {
+        name.bytes()
+            .enumerate()
+            .all(|(at, b)| b.is_ascii_lowercase() || b == b'_' || (at > 0 && b.is_ascii_digit()))
+    };
+    let [schema, name] = [&relation.schema_name, &relation.name]
+        .map(|name| if is_plain(name) { name.clone() } else { quoted(name) });
     if schema == DEFAULT_SCHEMA { name } else { format!("{schema}.{name}") }
 }
 
-pub(crate) fn bind_create(binder: &Binder<'_>, name: &ast::ObjectName, representation: Option<&Representation>) -> Result<BoundStatement> {
+pub(crate) fn bind_create(
+    binder: &Binder<'_>,
+    name: &ast::ObjectName,
+    representation: Option<&Representation>,
+) -> Result<BoundStatement> {
     let mut column = match representation {
         Some(Representation::Enum { labels }) => {
             let labels = Some(checked(labels.iter().map(|label| label.value.clone()).collect())?);
-            ColumnDef { declared: Some(Arc::new(DeclaredType { labels, ..DeclaredType::default() })), ..ColumnDef::new("", DataType::Utf8) }
+            ColumnDef {
+                declared: Some(Arc::new(DeclaredType { labels, ..DeclaredType::default() })),
+                ..ColumnDef::new("", DataType::Utf8)
+            }
         }
         Some(Representation::Composite { attributes }) => {
-            let field = |ast::UserDefinedTypeCompositeAttributeDef { name, data_type, collation }: &_| {
-                refuse(&[(Option::is_some(collation), "COLLATE in a type")]).and_then(|()| binder.declared_type(&folded(name), data_type))
-            };
+            let field =
+                |ast::UserDefinedTypeCompositeAttributeDef { name, data_type, collation }: &_| {
+                    refuse(&[(Option::is_some(collation), "COLLATE in a type")])
+                        .and_then(|()| binder.declared_type(&folded(name), data_type))
+                };
             declared_types::composite(attributes.iter().map(field).collect::<Result<_>>()?)?
         }
         Some(Representation::Range { .. }) => return Err(unsupported("a range type")),
-        Some(Representation::SqlDefinition { .. }) | None => return Err(unsupported("a base type")),
+        Some(Representation::SqlDefinition { .. }) | None => {
+            return Err(unsupported("a base type"));
+        }
     };
     let mut relation = new_type(binder, name)?;
     Arc::make_mut(column.declared.get_or_insert_default()).name = display_name(&relation);
     relation.columns = vec![ColumnDef { hidden: true, ..column }];
     // The replacement of a function that a field's domain calls must reach the views that cast to this type.
-    let is_dependent_type = |of: &Arc<Relation>| of.kind == RelationKind::Type && !of.depends_on.is_empty();
+    let is_dependent_type =
+        |of: &Arc<Relation>| of.kind == RelationKind::Type && !of.depends_on.is_empty();
     relation.depends_on = binder
         .reads
         .borrow()
@@ -77,9 +100,14 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &ast::ObjectName, represent
 
 fn new_type(binder: &Binder<'_>, name: &ast::ObjectName) -> Result<Relation> {
     match binder.new_named(name, RelationKind::Type, false) {
-        Ok(Ok(relation)) => refuse(&[(relation.is_temporary(), "a temporary type")]).map(|()| relation),
+        Ok(Ok(relation)) => {
+            refuse(&[(relation.is_temporary(), "a temporary type")]).map(|()| relation)
+        }
         Err(error) if error.sqlstate() != SqlState::DUPLICATE_TABLE => Err(error),
-        _ => Err(Error::user(SqlState::DUPLICATE_OBJECT, format!("type \"{}\" already exists", binder.qualified(name)?.name))),
+        _ => Err(Error::user(
+            SqlState::DUPLICATE_OBJECT,
+            format!("type \"{}\" already exists", binder.qualified(name)?.name),
+        )),
     }
 }
 
@@ -89,30 +117,43 @@ pub(super) fn bind_domain(
     tree: &ColumnTree,
     constraints: &[ConstraintTree],
 ) -> Result<BoundStatement> {
-    let invalid = || Error::user(SqlState::SYNTAX_ERROR, "a domain can have only DEFAULT, NOT NULL and CHECK");
+    let invalid = || {
+        Error::user(SqlState::SYNTAX_ERROR, "a domain can have only DEFAULT, NOT NULL and CHECK")
+    };
     if tree.generated.is_some() || tree.numbered.is_some() {
         return Err(invalid());
     }
     let mut relation = new_type(binder, name)?;
     let base = super::create::column(binder, tree)?;
     if base.domain.iter().flat_map(|domain| domain.lineage()).count() >= MAX_DOMAIN_DEPTH {
-        return Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("domains can be nested at most {MAX_DOMAIN_DEPTH} deep")));
+        return Err(Error::user(
+            SqlState::LIMIT_EXCEEDED,
+            format!("domains can be nested at most {MAX_DOMAIN_DEPTH} deep"),
+        ));
     }
     relation.columns = vec![base.clone()];
     binder.pin_column_expressions(&mut relation);
-    let schema = datafusion::common::DFSchema::try_from(relation.schema()).map_err(|e| binder.failure(e))?;
+    let schema =
+        datafusion::common::DFSchema::try_from(relation.schema()).map_err(|e| binder.failure(e))?;
     let mut checks: Vec<CheckConstraint> = Vec::new();
     for constraint in constraints {
         let ConstraintKind::Check(condition) = &constraint.kind else { return Err(invalid()) };
         let is_taken = |name: &str| checks.iter().any(|check| check.name == name);
-        let name = constraint.name.clone().unwrap_or_else(|| super::sequences::free_name(&relation.name, "", "check", is_taken));
+        let name = constraint
+            .name
+            .clone()
+            .unwrap_or_else(|| super::sequences::free_name(&relation.name, "", "check", is_taken));
         if is_taken(&name) {
             return Err(Error::user(
                 SqlState::DUPLICATE_OBJECT,
                 format!("constraint \"{name}\" for domain \"{}\" already exists", relation.name),
             ));
         }
-        checks.push(CheckConstraint { name, condition: dml::row_condition(binder, &relation, condition, "CHECK")?, is_unvalidated: false });
+        checks.push(CheckConstraint {
+            name,
+            condition: dml::row_condition(binder, &relation, condition, "CHECK")?,
+            is_unvalidated: false,
+        });
         // Records the functions that it calls.
         binder.standalone(condition, &schema, None)?;
     }
@@ -124,32 +165,48 @@ pub(super) fn bind_domain(
         parent: base.domain.clone(),
         data_type: base.data_type.clone(),
         // Tables of any schema use it.
-        default: relation.columns[0]
-            .effective_default()
-            .map(|text| super::qualify::qualified(text, binder.context.catalog, Some(&relation), &[])),
+        default: relation.columns[0].effective_default().map(|text| {
+            super::qualify::qualified(text, binder.context.catalog, Some(&relation), &[])
+        }),
         is_required: tree.not_null,
         checks,
     };
-    relation.columns = vec![ColumnDef { hidden: true, domain: Some(Arc::new(domain)), ..base.with_same_type("") }];
-    Ok(DdlStatement::new("CREATE DOMAIN", super::create::created(relation, None, false, Vec::new()).into_steps()).into())
+    relation.columns =
+        vec![ColumnDef { hidden: true, domain: Some(Arc::new(domain)), ..base.with_same_type("") }];
+    Ok(DdlStatement::new(
+        "CREATE DOMAIN",
+        super::create::created(relation, None, false, Vec::new()).into_steps(),
+    )
+    .into())
 }
 
 pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<BoundStatement> {
     const TAG: &str = "ALTER TYPE";
     let ast::AlterType { name, operation } = alter;
-    let ast::AlterTypeOperation::AddValue(ast::AlterTypeAddValue { if_not_exists, value, position }) = operation else {
+    let ast::AlterTypeOperation::AddValue(ast::AlterTypeAddValue {
+        if_not_exists,
+        value,
+        position,
+    }) = operation
+    else {
         return Err(unsupported("ALTER TYPE ... RENAME VALUE"));
     };
     let found = binder.declared_type("", &ast::DataType::Custom(name.clone(), Vec::new()))?;
     let found = found.declared.filter(|_| found.domain.is_none());
     let not_an_enum = || Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{name} is not an enum"));
-    let (relation, mut labels) = found.and_then(|found| found.id.zip(found.labels.clone())).ok_or_else(not_an_enum)?;
+    let (relation, mut labels) =
+        found.and_then(|found| found.id.zip(found.labels.clone())).ok_or_else(not_an_enum)?;
     binder.check_relation_owner(relation)?;
     if *if_not_exists && labels.contains(&value.value) {
         return Ok(BoundStatement::Nothing { tag: TAG });
     }
     let find = |label: &String| {
-        let missing = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("\"{label}\" is not an existing enum label"));
+        let missing = || {
+            Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("\"{label}\" is not an existing enum label"),
+            )
+        };
         labels.iter().position(|known| known == label).ok_or_else(missing)
     };
     let at = match position {
@@ -158,19 +215,32 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<
         Some(Position::After(previous)) => find(&previous.value)? + 1,
     };
     labels.insert(at, value.value.clone());
-    Ok(DdlStatement::of_change(TAG, CatalogChange::AddLabel { relation, labels: checked(labels)? }, false).into())
+    Ok(DdlStatement::of_change(
+        TAG,
+        CatalogChange::AddLabel { relation, labels: checked(labels)? },
+        false,
+    )
+    .into())
 }
 
 /// Refuses to drop a type while a column of a remaining relation has it.
 pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Result<()> {
     for of in dropped.iter().filter(|relation| relation.kind == RelationKind::Type) {
-        let uses = |user: &&Arc<Relation>| user.columns.iter().any(|c| c.uses_type(of.id)) && dropped.iter().all(|gone| gone.id != user.id);
+        let uses = |user: &&Arc<Relation>| {
+            user.columns.iter().any(|c| c.uses_type(of.id))
+                && dropped.iter().all(|gone| gone.id != user.id)
+        };
         if let Some(user) = binder.context.catalog.relations.values().find(uses) {
             return Err(Error::user(
                 SqlState::DEPENDENT_OBJECTS,
                 format!("cannot drop type {} because other objects depend on it", of.name),
             )
-            .with_detail(format!("a column of {} {} depends on type {}", user.kind.name(), user.name, of.name))
+            .with_detail(format!(
+                "a column of {} {} depends on type {}",
+                user.kind.name(),
+                user.name,
+                of.name
+            ))
             .with_hint("Drop the column first: CASCADE does not drop columns."));
         }
     }
@@ -179,18 +249,26 @@ pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Re
 
 /// Rejects domains that nothing would enforce. Also rejects a generated column that reads an enum, because its plan would not see labels added later.
 pub(crate) fn check_columns(binder: &Binder<'_>, relation: &Relation) -> Result<()> {
-    if relation.columns.iter().any(ColumnDef::has_domain_constraints) && relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed()) {
-        return Err(unsupported("a domain with constraints in a relation with a connector").with_hint("Use its base type."));
+    if relation.columns.iter().any(ColumnDef::has_domain_constraints)
+        && relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed())
+    {
+        return Err(unsupported("a domain with constraints in a relation with a connector")
+            .with_hint("Use its base type."));
     }
-    let has_enum = |column: &ColumnDef| column.declared.as_ref().is_some_and(|declared| declared.has_enum());
+    let has_enum =
+        |column: &ColumnDef| column.declared.as_ref().is_some_and(|declared| declared.has_enum());
     if !relation.columns.iter().any(has_enum) {
         return Ok(());
     }
-    let schema = datafusion::common::DFSchema::try_from(relation.schema()).map_err(|e| binder.failure(e))?;
+    let schema =
+        datafusion::common::DFSchema::try_from(relation.schema()).map_err(|e| binder.failure(e))?;
     for text in relation.columns.iter().filter_map(|column| column.generated.as_ref()) {
         let expr = binder.standalone(&crate::bind::parse_stored_expr(text)?, &schema, None)?;
-        let reads_enum =
-            expr.column_refs().iter().filter_map(|used| schema.maybe_index_of_column(used)).any(|at| has_enum(&relation.columns[at]));
+        let reads_enum = expr
+            .column_refs()
+            .iter()
+            .filter_map(|used| schema.maybe_index_of_column(used))
+            .any(|at| has_enum(&relation.columns[at]));
         refuse(&[(reads_enum, "a generated column that reads an enum column")])?;
     }
     Ok(())

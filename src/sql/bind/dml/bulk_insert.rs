@@ -23,12 +23,15 @@ pub(crate) fn bind_rows(binder: &Binder<'_>, tree: &BulkInsertTree) -> Result<Bo
     for (column, target) in targets.iter().enumerate() {
         let of = &relation.columns[*target];
         // Their text depends on more than the storage type.
-        let is_local = binder.zone.is_some() && matches!(of.sql_type().element(), eddyline_types::SqlType::TimeTz(_));
+        let is_local = binder.zone.is_some()
+            && matches!(of.sql_type().element(), eddyline_types::SqlType::TimeTz(_));
         if is_local || of.interval_fields().is_some() {
             return planned(binder, tree, 0);
         }
-        let read_as =
-            binder.zone.as_ref().map_or_else(|| of.data_type.clone(), |zone| eddyline_types::time_zone::labelled(&of.data_type, zone));
+        let read_as = binder.zone.as_ref().map_or_else(
+            || of.data_type.clone(),
+            |zone| eddyline_types::time_zone::labelled(&of.data_type, zone),
+        );
         match binder.date_style().order.scope(|| tree.rows.column(column, &read_as)) {
             Ok(array) => arrays.push(eddyline_expr::assignment::assign(&array, &of.data_type)?),
             Err(row) => return planned(binder, tree, row),
@@ -37,12 +40,17 @@ pub(crate) fn bind_rows(binder: &Binder<'_>, tree: &BulkInsertTree) -> Result<Bo
     }
     let options = RecordBatchOptions::new().with_row_count(Some(tree.rows.len()));
     let rows = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options)?;
-    Ok(BoundStatement::InsertRows { into: Box::new(copy::rows_into(binder, &relation, targets, CopyOptions::default())?), rows })
+    Ok(BoundStatement::InsertRows {
+        into: Box::new(copy::rows_into(binder, &relation, targets, CopyOptions::default())?),
+        rows,
+    })
 }
 
 /// Falls back to the planner. The suspect row is planned alone first, so that an error does not cost planning all rows.
 fn planned(binder: &Binder<'_>, tree: &BulkInsertTree, row: usize) -> Result<BoundStatement> {
-    let bind = |parsed: &ParsedStatement| Binder::new(parsed, &binder.context, &binder.types, false).bind();
+    let bind = |parsed: &ParsedStatement| {
+        Binder::new(parsed, &binder.context, &binder.types, false).bind()
+    };
     bind(&tree.one(binder.parsed, row)?)?;
     bind(&tree.planned(binder.parsed)?)
 }

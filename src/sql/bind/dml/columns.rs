@@ -23,7 +23,10 @@ impl Binder<'_> {
     pub(crate) fn target(&self, name: &ObjectName, verb: &str) -> Result<Arc<Relation>> {
         let relation = self.relation(name)?;
         let hint = match relation.kind {
-            RelationKind::Table if relation.cdc_source().is_some() && relation.spec.as_ref().is_some_and(|spec| spec.key.is_empty()) => {
+            RelationKind::Table
+                if relation.cdc_source().is_some()
+                    && relation.spec.as_ref().is_some_and(|spec| spec.key.is_empty()) =>
+            {
                 "A captured table without a key is changed only at its source."
             }
             RelationKind::Table if relation.cdc_source().is_some() && relation.append_only => {
@@ -33,8 +36,12 @@ impl Binder<'_> {
                 "A copy of an Iceberg table without a PRIMARY KEY is changed only at its source."
             }
             RelationKind::Table => return Ok(self.with_qualified_defaults(relation)),
-            RelationKind::Source => "A source is filled by its connector. Use a table to insert rows.",
-            RelationKind::View | RelationKind::MaterializedView => "Change the tables that it reads.",
+            RelationKind::Source => {
+                "A source is filled by its connector. Use a table to insert rows."
+            }
+            RelationKind::View | RelationKind::MaterializedView => {
+                "Change the tables that it reads."
+            }
             RelationKind::Sink => "A sink is filled by its query.",
             RelationKind::Sequence => "Use ALTER SEQUENCE or setval().",
             RelationKind::Index => "Change its table.",
@@ -42,21 +49,32 @@ impl Binder<'_> {
             RelationKind::Type => "A type has no rows.",
             RelationKind::Subscription => "Change the subscribed relation instead.",
         };
-        Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("cannot {verb} {} \"{}\"", relation.kind.name(), relation.name))
-            .with_hint(hint)
-            .with_position(self.parsed.positions.of_location(name.span().start)))
+        Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("cannot {verb} {} \"{}\"", relation.kind.name(), relation.name),
+        )
+        .with_hint(hint)
+        .with_position(self.parsed.positions.of_location(name.span().start)))
     }
 
     /// A table whose defaults and generated columns name the sequences and functions of its own schema or `public`, whatever the
     /// writer's search path has before those.
     fn with_qualified_defaults(&self, table: Arc<Relation>) -> Arc<Relation> {
         let has_call = |text: &&mut String| text.contains('(');
-        let is_plain = |column: &ColumnDef| column.default.iter().chain(&column.generated).all(|text| !text.contains('('));
-        if table.schema_name == DEFAULT_SCHEMA && self.context.search_path == [DEFAULT_SCHEMA] || table.columns.iter().all(is_plain) {
+        let is_plain = |column: &ColumnDef| {
+            column.default.iter().chain(&column.generated).all(|text| !text.contains('('))
+        };
+        if table.schema_name == DEFAULT_SCHEMA && self.context.search_path == [DEFAULT_SCHEMA]
+            || table.columns.iter().all(is_plain)
+        {
             return table;
         }
         let mut qualified = Relation::clone(&table);
-        for text in qualified.columns.iter_mut().flat_map(|column| column.default.iter_mut().chain(&mut column.generated)).filter(has_call)
+        for text in qualified
+            .columns
+            .iter_mut()
+            .flat_map(|column| column.default.iter_mut().chain(&mut column.generated))
+            .filter(has_call)
         {
             *text = qualify::qualified(text, self.context.catalog, Some(&table), &[]);
         }
@@ -64,10 +82,21 @@ impl Binder<'_> {
     }
 
     /// Binds an expression outside a query, over the columns of a schema, as a value of `column` if one is given.
-    pub(crate) fn standalone(&self, expr: &ast::Expr, schema: &DFSchema, column: Option<&ColumnDef>) -> Result<Expr> {
-        let plan = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::new(schema.clone()) });
-        let input =
-            FromItem { plan, scope: NameScope { tables: Vec::new(), columns: ScopeColumn::all(schema) }, order: RowOrder::default() };
+    pub(crate) fn standalone(
+        &self,
+        expr: &ast::Expr,
+        schema: &DFSchema,
+        column: Option<&ColumnDef>,
+    ) -> Result<Expr> {
+        let plan = LogicalPlan::EmptyRelation(EmptyRelation {
+            produce_one_row: true,
+            schema: Arc::new(schema.clone()),
+        });
+        let input = FromItem {
+            plan,
+            scope: NameScope { tables: Vec::new(), columns: ScopeColumn::all(schema) },
+            order: RowOrder::default(),
+        };
         let (value, _) = self.infer(|binder| {
             binder.inference.is_of_column = column.is_some();
             binder.enter(&input, "this context");
@@ -76,13 +105,18 @@ impl Binder<'_> {
                 (value, None) => binder.typed(value),
             }
         })?;
-        refuse(&[(plans::has_subquery(&value.expr), "a subquery in this context")]).map(|()| value.expr)
+        refuse(&[(plans::has_subquery(&value.expr), "a subquery in this context")])
+            .map(|()| value.expr)
     }
 }
 
 impl QueryBinder<'_> {
     /// An expression, or the column's default for the keyword DEFAULT.
-    pub(super) fn value_for(&mut self, written: &ast::Expr, column: &ColumnDef) -> Result<TypedExpr> {
+    pub(super) fn value_for(
+        &mut self,
+        written: &ast::Expr,
+        column: &ColumnDef,
+    ) -> Result<TypedExpr> {
         if is_default(written) {
             Ok(TypedExpr::new(stored_default(self.binder, column)?, column.data_type.clone()))
         } else {
@@ -96,12 +130,20 @@ pub(crate) fn is_default(expr: &ast::Expr) -> bool {
 }
 
 /// The expression of a DEFAULT, in the column's type.
-pub(crate) fn default_expr(binder: &Binder<'_>, default: &ast::Expr, column: &ColumnDef) -> Result<Expr> {
+pub(crate) fn default_expr(
+    binder: &Binder<'_>,
+    default: &ast::Expr,
+    column: &ColumnDef,
+) -> Result<Expr> {
     binder.standalone(default, &DFSchema::empty(), Some(column))
 }
 
 /// Checks a DEFAULT, and returns the text to store. A constant local time gets the offset of this session, and not that of each writer.
-pub(crate) fn default_text(binder: &Binder<'_>, default: &ast::Expr, column: &ColumnDef) -> Result<String> {
+pub(crate) fn default_text(
+    binder: &Binder<'_>,
+    default: &ast::Expr,
+    column: &ColumnDef,
+) -> Result<String> {
     let expr = default_expr(binder, default, column)?;
     let literal = match super::without_parentheses(default) {
         ast::Expr::Cast { expr, .. } => {
@@ -111,15 +153,24 @@ pub(crate) fn default_text(binder: &Binder<'_>, default: &ast::Expr, column: &Co
                 None
             }
         }
-        ast::Expr::TypedString(ast::TypedString { value, .. }) | ast::Expr::Value(value) => Some(value),
+        ast::Expr::TypedString(ast::TypedString { value, .. }) | ast::Expr::Value(value) => {
+            Some(value)
+        }
         _ => None,
     };
-    let has_zone = has_leaf(&column.data_type, &|leaf| matches!(*leaf, arrow::datatypes::DataType::Timestamp(_, Some(_)) | TIMETZ));
+    let has_zone = has_leaf(&column.data_type, &|leaf| {
+        matches!(*leaf, arrow::datatypes::DataType::Timestamp(_, Some(_)) | TIMETZ)
+    });
     // Words such as `now` have no digits.
     let is_fixed = (has_zone || column.interval_fields().is_some())
         && literal.is_some_and(|value| value.to_string().contains(|c: char| c.is_ascii_digit()));
-    let value = is_fixed.then(|| evaluate_once(&expr, datafusion::logical_expr::Volatility::Stable)).flatten();
-    Ok(value.map_or_else(|| default.to_string(), |value| format!("'{}'", TextColumn::new(&value).text(0).replace('\'', "''"))))
+    let value = is_fixed
+        .then(|| evaluate_once(&expr, datafusion::logical_expr::Volatility::Stable))
+        .flatten();
+    Ok(value.map_or_else(
+        || default.to_string(),
+        |value| format!("'{}'", TextColumn::new(&value).text(0).replace('\'', "''")),
+    ))
 }
 
 /// The default of a column of an existing table, NULL if it has none.
@@ -151,7 +202,9 @@ pub(crate) fn omitted_column_value(
 
 /// Parses an expression stored in the catalog.
 pub(crate) fn parse_expr(text: &str) -> Result<ast::Expr> {
-    let parsed = crate::parse::parse(&format!("SELECT {text}"))?.pop().ok_or_else(|| Error::internal("an empty expression"))?;
+    let parsed = crate::parse::parse(&format!("SELECT {text}"))?
+        .pop()
+        .ok_or_else(|| Error::internal("an empty expression"))?;
     if let crate::parse::StatementTree::Sql(statement) = parsed.tree
         && let ast::Statement::Query(query) = *statement
         && let SetExpr::Select(select) = *query.body
@@ -164,28 +217,52 @@ pub(crate) fn parse_expr(text: &str) -> Result<ast::Expr> {
 
 /// The composite column whose field a dotted name means.
 pub(super) fn composite_of(relation: &Relation, name: &ObjectName) -> Option<usize> {
-    let position = column_position(relation, &crate::bind::names::folded(name.0.first()?.as_ident()?)).ok()?;
-    (name.0.len() > 1 && matches!(relation.columns[position].data_type, arrow::datatypes::DataType::Struct(_))).then_some(position)
+    let position =
+        column_position(relation, &crate::bind::names::folded(name.0.first()?.as_ident()?)).ok()?;
+    (name.0.len() > 1
+        && matches!(relation.columns[position].data_type, arrow::datatypes::DataType::Struct(_)))
+    .then_some(position)
 }
 
 pub(super) fn is_generated(relation: &Relation, name: &ObjectName) -> bool {
-    let name = name.0.last().and_then(|part| part.as_ident()).map(crate::bind::names::folded).unwrap_or_default();
-    relation.columns.iter().any(|column| column.name == name && !column.hidden && column.generated.is_some())
+    let name = name
+        .0
+        .last()
+        .and_then(|part| part.as_ident())
+        .map(crate::bind::names::folded)
+        .unwrap_or_default();
+    relation
+        .columns
+        .iter()
+        .any(|column| column.name == name && !column.hidden && column.generated.is_some())
 }
 
 /// A column that a statement may set.
-pub(crate) fn settable(binder: &Binder<'_>, relation: &Relation, name: &ObjectName) -> Result<usize> {
+pub(crate) fn settable(
+    binder: &Binder<'_>,
+    relation: &Relation,
+    name: &ObjectName,
+) -> Result<usize> {
     let at = |e: Error| e.with_position(binder.parsed.positions.of_location(name.span().start));
     let last =
-        name.0.last().and_then(|p| p.as_ident()).ok_or_else(|| Error::user(SqlState::SYNTAX_ERROR, format!("\"{name}\" is no column")))?;
-    column_position(relation, &crate::parse::fold(&last.value, last.quote_style.is_some())).map_err(at)
+        name.0.last().and_then(|p| p.as_ident()).ok_or_else(|| {
+            Error::user(SqlState::SYNTAX_ERROR, format!("\"{name}\" is no column"))
+        })?;
+    column_position(relation, &crate::parse::fold(&last.value, last.quote_style.is_some()))
+        .map_err(at)
 }
 
 /// The position of a visible column.
 pub(crate) fn visible_column(relation: &Relation, name: &str) -> Result<usize> {
     let Some(position) = relation.columns.iter().position(|c| c.name == name && !c.hidden) else {
-        let error = Error::user(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" of relation \"{}\" does not exist", relation.name));
-        let near = output::nearest(name, relation.columns.iter().filter(|c| !c.hidden).map(|c| c.name.as_str()));
+        let error = Error::user(
+            SqlState::UNDEFINED_COLUMN,
+            format!("column \"{name}\" of relation \"{}\" does not exist", relation.name),
+        );
+        let near = output::nearest(
+            name,
+            relation.columns.iter().filter(|c| !c.hidden).map(|c| c.name.as_str()),
+        );
         return Err(match near {
             Some(near) => error.with_hint(format!("Perhaps you meant \"{near}\".")),
             None => error,
@@ -198,53 +275,80 @@ pub(crate) fn visible_column(relation: &Relation, name: &str) -> Result<usize> {
 pub(crate) fn column_position(relation: &Relation, name: &str) -> Result<usize> {
     let position = visible_column(relation, name)?;
     if relation.columns[position].generated.is_some() {
-        return Err(Error::user(SqlState("428C9"), format!("column \"{name}\" can only be updated to DEFAULT"))
-            .with_detail(format!("Column \"{name}\" is a generated column.")));
+        return Err(Error::user(
+            SqlState("428C9"),
+            format!("column \"{name}\" can only be updated to DEFAULT"),
+        )
+        .with_detail(format!("Column \"{name}\" is a generated column.")));
     }
     Ok(position)
 }
 
 /// Whether columns are listed, and which ones get values.
-pub(crate) fn insert_targets(binder: &Binder<'_>, relation: &Relation, columns: &[ObjectName]) -> Result<(bool, Vec<usize>)> {
+pub(crate) fn insert_targets(
+    binder: &Binder<'_>,
+    relation: &Relation,
+    columns: &[ObjectName],
+) -> Result<(bool, Vec<usize>)> {
     let mut targets = Vec::new();
     for name in columns {
-        refuse(&[(composite_of(relation, name).is_some(), "a field in the column list of INSERT")])?;
+        refuse(&[(
+            composite_of(relation, name).is_some(),
+            "a field in the column list of INSERT",
+        )])?;
         let position = settable(binder, relation, name)?;
         if targets.contains(&position) {
             let column = &relation.columns[position].name;
-            return Err(Error::user(SqlState::DUPLICATE_COLUMN, format!("column \"{column}\" specified more than once"))
-                .with_position(binder.parsed.positions.of_location(name.span().start)));
+            return Err(Error::user(
+                SqlState::DUPLICATE_COLUMN,
+                format!("column \"{column}\" specified more than once"),
+            )
+            .with_position(binder.parsed.positions.of_location(name.span().start)));
         }
         targets.push(position);
     }
     if !columns.is_empty() {
         return Ok((true, targets));
     }
-    let all = (0..relation.columns.len()).filter(|i| !relation.columns[*i].hidden && relation.columns[*i].generated.is_none());
+    let all = (0..relation.columns.len())
+        .filter(|i| !relation.columns[*i].hidden && relation.columns[*i].generated.is_none());
     Ok((false, all.collect()))
 }
 
 pub(crate) fn check_width(width: usize, targets: usize, listed: bool) -> Result<()> {
     if width > targets {
-        return Err(Error::user(SqlState::SYNTAX_ERROR, "INSERT has more expressions than target columns"));
+        return Err(Error::user(
+            SqlState::SYNTAX_ERROR,
+            "INSERT has more expressions than target columns",
+        ));
     }
     if width < targets && listed {
-        return Err(Error::user(SqlState::SYNTAX_ERROR, "INSERT has more target columns than expressions"));
+        return Err(Error::user(
+            SqlState::SYNTAX_ERROR,
+            "INSERT has more target columns than expressions",
+        ));
     }
     Ok(())
 }
 
 /// Computes generated columns from the values of the others, in UTC whoever writes the row.
-pub(crate) fn add_generated(binder: &Binder<'_>, relation: &Relation, values: &mut BTreeMap<usize, Expr>) -> Result<()> {
+pub(crate) fn add_generated(
+    binder: &Binder<'_>,
+    relation: &Relation,
+    values: &mut BTreeMap<usize, Expr>,
+) -> Result<()> {
     if relation.columns.iter().all(|c| c.generated.is_none()) {
         return Ok(());
     }
-    let base = DFSchema::try_from(relation.schema().as_ref().clone()).map_err(|e| binder.failure(e))?;
+    let base =
+        DFSchema::try_from(relation.schema().as_ref().clone()).map_err(|e| binder.failure(e))?;
     let binder = Binder { zone: None, ..Binder::new(binder.parsed, &binder.context, &[], false) };
     for (position, column) in relation.columns.iter().enumerate() {
         let Some(text) = &column.generated else { continue };
         let expr = binder.standalone(&parse_expr(text)?, &base, Some(column))?;
-        let value = plans::replace(expr, &|part| values.get(&base.maybe_index_of_column(part.try_as_col()?)?).cloned())?;
+        let value = plans::replace(expr, &|part| {
+            values.get(&base.maybe_index_of_column(part.try_as_col()?)?).cloned()
+        })?;
         values.insert(position, value);
     }
     Ok(())

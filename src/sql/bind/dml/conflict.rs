@@ -17,7 +17,9 @@ use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::{Deferral, KeyPart};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
-use sqlparser::ast::{self, ConflictTarget, DoUpdate, JoinConstraint, OnConflict, OnConflictAction};
+use sqlparser::ast::{
+    self, ConflictTarget, DoUpdate, JoinConstraint, OnConflict, OnConflictAction,
+};
 
 pub(super) enum ConflictAction {
     Nothing,
@@ -32,16 +34,29 @@ pub(super) enum ConflictAction {
 
 impl ConflictAction {
     /// Parameters become further columns.
-    pub fn encode(self, arbiters: Vec<ObjectId>, parameters: &[DataType]) -> Result<ConflictClause> {
+    pub fn encode(
+        self,
+        arbiters: Vec<ObjectId>,
+        parameters: &[DataType],
+    ) -> Result<ConflictClause> {
         let ConflictAction::Update { row, filter, schema, stored: _ } = self else {
             return Ok(ConflictClause { arbiters, update: None, filter: None });
         };
-        let fields: Vec<Field> =
-            parameters.iter().enumerate().map(|(at, ty)| Field::new(format!("${}", at + 1), ty.clone(), true)).collect();
-        let schema = DFSchema::try_from_qualified_schema("parameters", &Schema::new(fields)).and_then(|more| schema.join(&more));
+        let fields: Vec<Field> = parameters
+            .iter()
+            .enumerate()
+            .map(|(at, ty)| Field::new(format!("${}", at + 1), ty.clone(), true))
+            .collect();
+        let schema = DFSchema::try_from_qualified_schema("parameters", &Schema::new(fields))
+            .and_then(|more| schema.join(&more));
         let schema = schema.map_err(from_datafusion)?;
-        let column =
-            |part: &Expr| if let Expr::Placeholder(p) = part { Some(Expr::Column(Column::new(Some("parameters"), &p.id))) } else { None };
+        let column = |part: &Expr| {
+            if let Expr::Placeholder(p) = part {
+                Some(Expr::Column(Column::new(Some("parameters"), &p.id)))
+            } else {
+                None
+            }
+        };
         let encode = |expr: Expr| encode_expr(&plans::replace(expr, &column)?, &schema);
         Ok(ConflictClause {
             arbiters,
@@ -53,32 +68,44 @@ impl ConflictAction {
 
 /// The keys on which rows conflict: see [`ConflictClause::arbiters`].
 fn arbiters(binder: &Binder<'_>, relation: &Relation, on: &OnConflict) -> Result<Vec<ObjectId>> {
-    let primary = relation.has_primary_key().then(|| (relation.id, relation.key_name(), relation.key_index()));
-    let unique = binder.context.catalog.unique_indexes(relation.id).map(|(index, of)| (index.id, index.name.clone(), of.clone()));
+    let primary = relation
+        .has_primary_key()
+        .then(|| (relation.id, relation.key_name(), relation.key_index()));
+    let unique = binder
+        .context
+        .catalog
+        .unique_indexes(relation.id)
+        .map(|(index, of)| (index.id, index.name.clone(), of.clone()));
     let mut keys: Vec<(ObjectId, String, IndexDef)> = primary.into_iter().chain(unique).collect();
     match &on.conflict_target {
         None if matches!(on.action, OnConflictAction::DoNothing) => {}
         None => {
-            return Err(Error::user(SqlState::SYNTAX_ERROR, "ON CONFLICT DO UPDATE requires inference specification or constraint name"));
+            return Err(Error::user(
+                SqlState::SYNTAX_ERROR,
+                "ON CONFLICT DO UPDATE requires inference specification or constraint name",
+            ));
         }
         Some(ConflictTarget::Columns(names)) => {
             let (parts, predicate) = inferred(binder, relation, names)?;
             // An earlier release may have planned the same text in another way.
             let replanned = |own: &eddyline_protocol::constraint::RowExpr| {
-                index_expr(binder, relation, &super::parse_expr(&own.sql).ok()?).ok().map(|again| again.expr.bytes)
+                index_expr(binder, relation, &super::parse_expr(&own.sql).ok()?)
+                    .ok()
+                    .map(|again| again.expr.bytes)
             };
             let is_same = |own: &KeyPart, given: &KeyPart| match (own, given) {
                 (KeyPart::Expression(own), KeyPart::Expression(given)) => {
-                    own.expr.bytes == given.expr.bytes || replanned(own).as_ref() == Some(&given.expr.bytes)
+                    own.expr.bytes == given.expr.bytes
+                        || replanned(own).as_ref() == Some(&given.expr.bytes)
                 }
                 _ => own == given,
             };
             keys.retain(|(_, _, index)| {
                 let own: Vec<KeyPart> = index.keys().into_iter().map(|key| key.value).collect();
-                let is_implied =
-                    index.details.predicate.as_ref().is_none_or(|own| {
-                        predicate.as_ref() == Some(&own.expr.bytes) || predicate.is_some() && predicate == replanned(own)
-                    });
+                let is_implied = index.details.predicate.as_ref().is_none_or(|own| {
+                    predicate.as_ref() == Some(&own.expr.bytes)
+                        || predicate.is_some() && predicate == replanned(own)
+                });
                 is_implied
                     && own.iter().all(|own| parts.iter().any(|given| is_same(own, given)))
                     && parts.iter().all(|given| own.iter().any(|own| is_same(own, given)))
@@ -95,12 +122,15 @@ fn arbiters(binder: &Binder<'_>, relation: &Relation, on: &OnConflict) -> Result
             let name = name.0.last().and_then(|p| p.as_ident()).map(folded).unwrap_or_default();
             keys.retain(|(_, own, index)| *own == name && index.details.constraint.is_some());
             if keys.is_empty() {
-                let message = format!("constraint \"{name}\" for table \"{}\" does not exist", relation.name);
+                let message =
+                    format!("constraint \"{name}\" for table \"{}\" does not exist", relation.name);
                 return Err(Error::user(SqlState::UNDEFINED_OBJECT, message));
             }
         }
     }
-    if keys.iter().any(|(_, _, index)| index.details.constraint.is_some_and(|deferral| deferral != Deferral::NotDeferrable)) {
+    if keys.iter().any(|(_, _, index)| {
+        index.details.constraint.is_some_and(|deferral| deferral != Deferral::NotDeferrable)
+    }) {
         return Err(Error::user(
             SqlState::NOT_IN_PREREQUISITE_STATE,
             "ON CONFLICT does not support deferrable unique constraints as arbiters",
@@ -110,14 +140,23 @@ fn arbiters(binder: &Binder<'_>, relation: &Relation, on: &OnConflict) -> Result
 }
 
 /// The keys of a conflict target, and its encoded predicate.
-fn inferred(binder: &Binder<'_>, relation: &Relation, names: &[ast::Ident]) -> Result<(Vec<KeyPart>, Option<Vec<u8>>)> {
+fn inferred(
+    binder: &Binder<'_>,
+    relation: &Relation,
+    names: &[ast::Ident],
+) -> Result<(Vec<KeyPart>, Option<Vec<u8>>)> {
     let (values, predicate) = crate::parse::conflict_target(names)?;
     let part = |value: &ast::Expr| match without_parentheses(value) {
         ast::Expr::Identifier(name) => visible_column(relation, &folded(name)).map(KeyPart::Column),
         other => index_expr(binder, relation, other).map(KeyPart::Expression),
     };
-    let predicate = predicate.map(|condition| row_condition(binder, relation, &condition, "WHERE")).transpose()?;
-    Ok((values.iter().map(part).collect::<Result<_>>()?, predicate.map(|predicate| predicate.expr.bytes)))
+    let predicate = predicate
+        .map(|condition| row_condition(binder, relation, &condition, "WHERE"))
+        .transpose()?;
+    Ok((
+        values.iter().map(part).collect::<Result<_>>()?,
+        predicate.map(|predicate| predicate.expr.bytes),
+    ))
 }
 
 impl QueryBinder<'_> {
@@ -135,19 +174,36 @@ impl QueryBinder<'_> {
             return Ok(Some((arbiters, ConflictAction::Nothing)));
         };
         refuse_append_only(relation, "ON CONFLICT DO UPDATE")?;
-        let (stored, excluded) = (self.stored(relation, name, false)?, self.stored(relation, "excluded", false)?);
+        let (stored, excluded) =
+            (self.stored(relation, name, false)?, self.stored(relation, "excluded", false)?);
         let (old, scan) = (plans::columns(&stored.plan), Box::new(stored.plan.clone()));
         let both = self.join(stored, excluded, JoinType::Inner, &JoinConstraint::None, 0)?;
         self.enter(&both, "UPDATE");
-        let (row, filter) = (self.updated_row(relation, &old, assignments)?, self.clause("WHERE", selection.as_ref())?);
+        let (row, filter) = (
+            self.updated_row(relation, &old, assignments)?,
+            self.clause("WHERE", selection.as_ref())?,
+        );
         self.leave();
-        Ok(Some((arbiters, ConflictAction::Update { row, filter, schema: both.plan.schema().clone(), stored: scan })))
+        Ok(Some((
+            arbiters,
+            ConflictAction::Update {
+                row,
+                filter,
+                schema: both.plan.schema().clone(),
+                stored: scan,
+            },
+        )))
     }
 
     /// The writer cannot run subqueries. An upsert with one becomes an update of the keys that exist and an insert of the others.
-    pub(super) fn without_conflict_subqueries(&mut self, mut change: TableModification) -> Result<Vec<TableModification>> {
+    pub(super) fn without_conflict_subqueries(
+        &mut self,
+        mut change: TableModification,
+    ) -> Result<Vec<TableModification>> {
         let has_subquery = |(_, action): &mut (_, ConflictAction)| matches!(action, ConflictAction::Update { row, filter, .. } if row.iter().chain(&*filter).any(plans::has_subquery));
-        let Some((arbiters, ConflictAction::Update { row, filter, schema, stored })) = change.conflict.take_if(has_subquery) else {
+        let Some((arbiters, ConflictAction::Update { row, filter, schema, stored })) =
+            change.conflict.take_if(has_subquery)
+        else {
             return Ok(vec![change]);
         };
         let TableModification { relation, plan, mut values, numbered, .. } = change;
@@ -159,22 +215,41 @@ impl QueryBinder<'_> {
             .get(&arbiters[0])
             .and_then(|index| index.index.clone())
             .unwrap_or_else(|| relation.key_index());
-        let is_plain = relation.has_primary_key() && key.is_covering() && !key.details.are_nulls_equal;
-        crate::bind::query::refuse(&[(!is_plain, "a subquery in ON CONFLICT DO UPDATE with this kind of unique index")])?;
+        let is_plain =
+            relation.has_primary_key() && key.is_covering() && !key.details.are_nulls_equal;
+        crate::bind::query::refuse(&[(
+            !is_plain,
+            "a subquery in ON CONFLICT DO UPDATE with this kind of unique index",
+        )])?;
         refuse_append_only(&relation, "ON CONFLICT DO UPDATE")?;
         self.binder.read(&relation)?;
         for (at, _) in numbered {
             values[at] = stored_default(self.binder, &relation.columns[at])?;
         }
         let excluded = schema.columns().split_off(values.len());
-        let named = values.into_iter().zip(excluded).map(|(value, column)| value.alias_qualified(column.relation, column.name));
+        let named = values
+            .into_iter()
+            .zip(excluded)
+            .map(|(value, column)| value.alias_qualified(column.relation, column.name));
         let proposed = self.materialized(plans::project(plan, named.collect())?)?;
         let (old, new) = (plans::columns(&stored), plans::columns(&proposed));
-        self.check_once(proposed.clone(), key.columns.iter().map(|at| new[*at].clone()).collect(), "ON CONFLICT DO UPDATE")?;
-        let keys: Vec<(Expr, Expr)> = key.columns.iter().map(|at| (new[*at].clone(), old[*at].clone())).collect();
-        let joined = |kind: JoinType| plans::join(proposed.clone(), (*stored).clone(), kind, keys.clone(), None);
+        self.check_once(
+            proposed.clone(),
+            key.columns.iter().map(|at| new[*at].clone()).collect(),
+            "ON CONFLICT DO UPDATE",
+        )?;
+        let keys: Vec<(Expr, Expr)> =
+            key.columns.iter().map(|at| (new[*at].clone(), old[*at].clone())).collect();
+        let joined = |kind: JoinType| {
+            plans::join(proposed.clone(), (*stored).clone(), kind, keys.clone(), None)
+        };
         Ok(vec![
-            TableModification::new(&relation, DmlKind::Update, plans::filter(joined(JoinType::Inner)?, filter)?, [old, row].concat()),
+            TableModification::new(
+                &relation,
+                DmlKind::Update,
+                plans::filter(joined(JoinType::Inner)?, filter)?,
+                [old, row].concat(),
+            ),
             TableModification::new(&relation, DmlKind::Insert, joined(JoinType::LeftAnti)?, new),
         ])
     }

@@ -15,12 +15,22 @@ use sqlparser::ast;
 use std::collections::BTreeMap;
 
 pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<BoundStatement> {
-    crate::bind::ddl::objects::check_secrets(binder, &tree.file.iter().map(|path| ("path".to_owned(), path.clone())).collect())?;
+    crate::bind::ddl::objects::check_secrets(
+        binder,
+        &tree.file.iter().map(|path| ("path".to_owned(), path.clone())).collect(),
+    )?;
     match (&tree.source, tree.to) {
-        (CopySource::Query(_), false) => Err(Error::user(SqlState::SYNTAX_ERROR, "COPY query FROM is not possible")),
-        (CopySource::Feed(_), false) => Err(Error::user(SqlState::SYNTAX_ERROR, "COPY query FROM is not possible")),
+        (CopySource::Query(_), false) => {
+            Err(Error::user(SqlState::SYNTAX_ERROR, "COPY query FROM is not possible"))
+        }
+        (CopySource::Feed(_), false) => {
+            Err(Error::user(SqlState::SYNTAX_ERROR, "COPY query FROM is not possible"))
+        }
         (CopySource::Feed(feed), true) => {
-            let feed = crate::parse::FeedTree { to: FeedDestination::Copy(tree.options.clone()), ..feed.as_ref().clone() };
+            let feed = crate::parse::FeedTree {
+                to: FeedDestination::Copy(tree.options.clone()),
+                ..feed.as_ref().clone()
+            };
             crate::bind::utility::feed::bind_subscribe(binder, &feed)
         }
         (CopySource::Query(query), true) => Ok(BoundStatement::CopyOut {
@@ -30,12 +40,20 @@ pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<BoundSta
         }),
         (CopySource::Table { name, columns }, true) => {
             binder.relation(name)?;
-            let list =
-                if columns.is_empty() { "*".to_string() } else { columns.iter().map(|c| quoted(&c.name)).collect::<Vec<_>>().join(", ") };
-            let parsed =
-                crate::parse::parse(&format!("SELECT {list} FROM {name}"))?.pop().ok_or_else(|| Error::internal("an empty query"))?;
-            let crate::parse::StatementTree::Sql(statement) = &parsed.tree else { return Err(Error::internal("a query was expected")) };
-            let ast::Statement::Query(select) = statement.as_ref() else { return Err(Error::internal("a query was expected")) };
+            let list = if columns.is_empty() {
+                "*".to_string()
+            } else {
+                columns.iter().map(|c| quoted(&c.name)).collect::<Vec<_>>().join(", ")
+            };
+            let parsed = crate::parse::parse(&format!("SELECT {list} FROM {name}"))?
+                .pop()
+                .ok_or_else(|| Error::internal("an empty query"))?;
+            let crate::parse::StatementTree::Sql(statement) = &parsed.tree else {
+                return Err(Error::internal("a query was expected"));
+            };
+            let ast::Statement::Query(select) = statement.as_ref() else {
+                return Err(Error::internal("a query was expected"));
+            };
             let inner = Binder::new(&parsed, &binder.context, &[], false);
             Ok(BoundStatement::CopyOut {
                 query: Box::new(query::bind_select(&inner, select)?),
@@ -47,23 +65,40 @@ pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<BoundSta
             let relation = binder.target(name, "copy to")?;
             let mut targets = Vec::new();
             for column in columns {
-                targets.push(dml::column_position(&relation, &column.name).map_err(|e| e.with_position(column.position))?);
+                targets.push(
+                    dml::column_position(&relation, &column.name)
+                        .map_err(|e| e.with_position(column.position))?,
+                );
             }
             if targets.is_empty() {
                 targets = (0..relation.columns.len())
-                    .filter(|i| !relation.columns[*i].hidden && relation.columns[*i].generated.is_none())
+                    .filter(|i| {
+                        !relation.columns[*i].hidden && relation.columns[*i].generated.is_none()
+                    })
                     .collect();
             }
-            Ok(BoundStatement::CopyIn(Box::new(rows_into(binder, &relation, targets, tree.options.clone())?)))
+            Ok(BoundStatement::CopyIn(Box::new(rows_into(
+                binder,
+                &relation,
+                targets,
+                tree.options.clone(),
+            )?)))
         }
     }
 }
 
 /// Plans the conversion of rows with the columns `targets` to table rows.
-pub(crate) fn rows_into(binder: &Binder<'_>, relation: &Relation, targets: Vec<usize>, options: CopyOptions) -> Result<CopyIn> {
+pub(crate) fn rows_into(
+    binder: &Binder<'_>,
+    relation: &Relation,
+    targets: Vec<usize>,
+    options: CopyOptions,
+) -> Result<CopyIn> {
     let mut values: BTreeMap<usize, Expr> = BTreeMap::new();
     let mut numbered = Vec::new();
-    for (position, column) in relation.columns.iter().enumerate().filter(|(_, c)| !c.is_row_id() && c.generated.is_none()) {
+    for (position, column) in
+        relation.columns.iter().enumerate().filter(|(_, c)| !c.is_row_id() && c.generated.is_none())
+    {
         let as_sent = Expr::Column(Column::new_unqualified(&column.name));
         let value = if targets.contains(&position) {
             as_sent
@@ -75,8 +110,12 @@ pub(crate) fn rows_into(binder: &Binder<'_>, relation: &Relation, targets: Vec<u
         };
         values.insert(position, value);
     }
-    let columns = targets.iter().chain(numbered.iter().map(|(position, _)| position)).map(|c| &relation.columns[*c]);
-    let fields: Vec<Field> = columns.map(|c| Field::new(&c.name, c.data_type.clone(), true)).collect();
+    let columns = targets
+        .iter()
+        .chain(numbered.iter().map(|(position, _)| position))
+        .map(|c| &relation.columns[*c]);
+    let fields: Vec<Field> =
+        columns.map(|c| Field::new(&c.name, c.data_type.clone(), true)).collect();
     let schema = DFSchema::try_from(Schema::new(fields)).map_err(|e| binder.failure(e))?;
     dml::add_generated(binder, relation, &mut values)?;
     let exprs = values.values().map(|e| encode_expr(e, &schema)).collect::<Result<_>>()?;

@@ -15,7 +15,11 @@ use eddyline_protocol::Catalog;
 use std::sync::Arc;
 
 /// The fast path for a plan, if it has one.
-pub(crate) fn recognise(plan: &LogicalPlan, parameters: &[DataType], catalog: &Catalog) -> Option<FastPathRows> {
+pub(crate) fn recognise(
+    plan: &LogicalPlan,
+    parameters: &[DataType],
+    catalog: &Catalog,
+) -> Option<FastPathRows> {
     let guarded = guard_plan(plan.clone()).ok()?;
     let LogicalPlan::Projection(top) = &guarded else { return None };
     let (mut exprs, mut node) = (top.expr.clone(), &top.input);
@@ -26,12 +30,15 @@ pub(crate) fn recognise(plan: &LogicalPlan, parameters: &[DataType], catalog: &C
     let (read, below) = match node.as_ref() {
         LogicalPlan::EmptyRelation(e) if e.produce_one_row => (None, DFSchema::empty()),
         LogicalPlan::Values(v) if v.values.len() == 1 => {
-            exprs = through(exprs, &|c| Some(v.values[0][v.schema.index_of_column(c).ok()?].clone()))?;
+            exprs =
+                through(exprs, &|c| Some(v.values[0][v.schema.index_of_column(c).ok()?].clone()))?;
             (None, DFSchema::empty())
         }
         LogicalPlan::Filter(_) => {
             // Rows to be modified must come from the table, not from an index.
-            let is_table = |l: &crate::statement::KeyLookup| catalog.relations.get(&l.relation).is_some_and(|r| r.index.is_none());
+            let is_table = |l: &crate::statement::KeyLookup| {
+                catalog.relations.get(&l.relation).is_some_and(|r| r.index.is_none())
+            };
             let read = lookup::recognise(node, catalog).filter(|l| l.whole_key && is_table(l))?;
             (Some(read), node.schema().as_ref().clone())
         }
@@ -40,9 +47,19 @@ pub(crate) fn recognise(plan: &LogicalPlan, parameters: &[DataType], catalog: &C
     if !exprs.iter().all(is_plain) {
         return None;
     }
-    let mut fields: Vec<Field> = parameters.iter().enumerate().map(|(i, t)| Field::new(format!("p{}", i + 1), t.clone(), true)).collect();
-    fields.push(Field::new("now", DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())), true));
-    let schema = below.join(&DFSchema::try_from_qualified_schema("__parameters", &Schema::new(fields)).ok()?).ok()?;
+    let mut fields: Vec<Field> = parameters
+        .iter()
+        .enumerate()
+        .map(|(i, t)| Field::new(format!("p{}", i + 1), t.clone(), true))
+        .collect();
+    fields.push(Field::new(
+        "now",
+        DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+        true,
+    ));
+    let schema = below
+        .join(&DFSchema::try_from_qualified_schema("__parameters", &Schema::new(fields)).ok()?)
+        .ok()?;
     let input = schema.as_arrow().clone();
     let compiled = exprs.into_iter().map(|e| {
         let named = e.map_up(|e| {
@@ -51,7 +68,9 @@ pub(crate) fn recognise(plan: &LogicalPlan, parameters: &[DataType], catalog: &C
                     let name = p.id.replacen('$', "p", 1);
                     Transformed::yes(Expr::Column(Column::new(Some("__parameters"), name)))
                 }
-                now if is_now(now) => Transformed::yes(Expr::Column(Column::new(Some("__parameters"), "now"))),
+                now if is_now(now) => {
+                    Transformed::yes(Expr::Column(Column::new(Some("__parameters"), "now")))
+                }
                 _ => Transformed::no(e),
             })
         });
@@ -85,9 +104,18 @@ fn through(exprs: Vec<Expr>, below: &dyn Fn(&Column) -> Option<Expr>) -> Option<
 /// Whether an expression depends only on its row and the current time.
 fn is_plain(expr: &Expr) -> bool {
     !expr.has(|e| match e {
-        Expr::ScalarFunction(f) => f.func.signature().volatility != Volatility::Immutable && !is_now(e),
-        Expr::ScalarSubquery(_) | Expr::Exists(_) | Expr::InSubquery(_) | Expr::SetComparison(_) | Expr::OuterReferenceColumn(..) => true,
-        Expr::AggregateFunction(_) | Expr::WindowFunction(_) | Expr::Unnest(_) | Expr::GroupingSet(_) => true,
+        Expr::ScalarFunction(f) => {
+            f.func.signature().volatility != Volatility::Immutable && !is_now(e)
+        }
+        Expr::ScalarSubquery(_)
+        | Expr::Exists(_)
+        | Expr::InSubquery(_)
+        | Expr::SetComparison(_)
+        | Expr::OuterReferenceColumn(..) => true,
+        Expr::AggregateFunction(_)
+        | Expr::WindowFunction(_)
+        | Expr::Unnest(_)
+        | Expr::GroupingSet(_) => true,
         _ => false,
     })
 }

@@ -15,14 +15,19 @@ mod returning;
 mod update;
 
 pub(crate) use columns::{
-    add_generated, check_width, column_position, default_text, insert_targets, parse_expr, stored_default, visible_column,
+    add_generated, check_width, column_position, default_text, insert_targets, parse_expr,
+    stored_default, visible_column,
 };
-pub(crate) use maintenance::{converted_rows, delete_all, fill_new_columns, index_expr, row_condition, without_parentheses};
+pub(crate) use maintenance::{
+    converted_rows, delete_all, fill_new_columns, index_expr, row_condition, without_parentheses,
+};
 
 use super::Binder;
 use super::query::scope::NameScope;
 use super::query::{QueryBinder, RowSet, plans, scan};
-use crate::statement::{BoundStatement, CompoundStatement, CompoundStep, DmlKind, DmlStatement, ReturningClause};
+use crate::statement::{
+    BoundStatement, CompoundStatement, CompoundStep, DmlKind, DmlStatement, ReturningClause,
+};
 use arrow::datatypes::{DataType, Field, Schema};
 use conflict::ConflictAction;
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -68,24 +73,48 @@ impl TableModification {
     }
 
     fn finish(self, binder: &Binder<'_>, parameters: &[DataType]) -> Result<DmlStatement> {
-        let TableModification { relation, kind, plan, values, numbered, conflict, returning, others: _ } = self;
-        let columns = relation.columns.iter().filter(|column| kind != DmlKind::Insert || !column.is_row_id()).cycle();
-        let fields: Vec<Field> =
-            columns.take(values.len()).map(|column| Field::new(&column.name, column.data_type.clone(), true)).collect();
-        let values = values.into_iter().enumerate().map(|(at, value)| value.alias(super::output::unique(&column_name(at), 0))).collect();
+        let TableModification {
+            relation,
+            kind,
+            plan,
+            values,
+            numbered,
+            conflict,
+            returning,
+            others: _,
+        } = self;
+        let columns = relation
+            .columns
+            .iter()
+            .filter(|column| kind != DmlKind::Insert || !column.is_row_id())
+            .cycle();
+        let fields: Vec<Field> = columns
+            .take(values.len())
+            .map(|column| Field::new(&column.name, column.data_type.clone(), true))
+            .collect();
+        let values = values
+            .into_iter()
+            .enumerate()
+            .map(|(at, value)| value.alias(super::output::unique(&column_name(at), 0)))
+            .collect();
         let nested = plans::project(plan, values)?;
         let plan = binder.decorrelated(nested.clone())?;
         let short = fast_path::recognise(&plan, parameters, binder.context.catalog);
         Ok(DmlStatement {
             relation: relation.id,
             kind,
-            direct: short.is_none().then(|| super::query::direct::plan(&nested, &binder.context, parameters)).flatten(),
+            direct: short
+                .is_none()
+                .then(|| super::query::direct::plan(&nested, &binder.context, parameters))
+                .flatten(),
             short,
             rows: BoundQuery { plan, output: Arc::new(Schema::new(fields)) },
             parameters: parameters.to_vec(),
             returning,
             reads: binder.reads.borrow().iter().copied().collect(),
-            conflict: conflict.map(|(arbiters, action)| action.encode(arbiters, parameters)).transpose()?,
+            conflict: conflict
+                .map(|(arbiters, action)| action.encode(arbiters, parameters))
+                .transpose()?,
             numbered,
             locking: Vec::new(),
         })
@@ -95,19 +124,29 @@ impl TableModification {
 /// The statement that a query's body is.
 pub(super) fn modification_in(query: &Query) -> Option<&Statement> {
     match query.body.as_ref() {
-        SetExpr::Insert(statement) | SetExpr::Update(statement) | SetExpr::Delete(statement) | SetExpr::Merge(statement) => Some(statement),
+        SetExpr::Insert(statement)
+        | SetExpr::Update(statement)
+        | SetExpr::Delete(statement)
+        | SetExpr::Merge(statement) => Some(statement),
         _ => None,
     }
 }
 
 pub(super) fn modifies(query: &Query) -> bool {
-    modification_in(query).is_some() || query.with.iter().flat_map(|with| &with.cte_tables).any(|cte| modification_in(&cte.query).is_some())
+    modification_in(query).is_some()
+        || query
+            .with
+            .iter()
+            .flat_map(|with| &with.cte_tables)
+            .any(|cte| modification_in(&cte.query).is_some())
 }
 
 /// Binds a statement that changes rows, or a query with one in its WITH clause.
 pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement> {
     let (with, main) = match statement {
-        Statement::Query(query) => modification_in(query).map_or((None, statement), |main| (query.with.as_ref(), main)),
+        Statement::Query(query) => {
+            modification_in(query).map_or((None, statement), |main| (query.with.as_ref(), main))
+        }
         other => (None, other),
     };
     let ((steps, counted_from, result), parameters) = binder.infer(|binder| {
@@ -115,21 +154,37 @@ pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Resu
         binder.nesting = usize::from(!matches!(main, Statement::Query(_)));
         binder.with(with)?;
         let before = binder.steps.as_ref().map_or(0, Vec::len);
-        let result = if let Statement::Query(query) = main { Some(binder.query(query)?) } else { binder.modify(main, before == 0)? };
+        let result = if let Statement::Query(query) = main {
+            Some(binder.query(query)?)
+        } else {
+            binder.modify(main, before == 0)?
+        };
         let result = result.map(|rows| binder.result(rows)).transpose()?;
         Ok((binder.steps.take().unwrap_or_default(), before, result))
     })?;
     let finish = |step: PendingStep| match step {
-        PendingStep::Modify(change) => change.finish(binder, &parameters).map(|dml| CompoundStep::Modify(Box::new(dml))),
+        PendingStep::Modify(change) => {
+            change.finish(binder, &parameters).map(|dml| CompoundStep::Modify(Box::new(dml)))
+        }
         PendingStep::Rows(plan) => {
-            let fields: Vec<Field> = plan.schema().fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect();
-            Ok(CompoundStep::Rows(BoundQuery { plan: binder.decorrelated(plan)?, output: Arc::new(Schema::new(fields)) }))
+            let fields: Vec<Field> = plan
+                .schema()
+                .fields()
+                .iter()
+                .map(|field| Field::clone(field).with_nullable(true))
+                .collect();
+            Ok(CompoundStep::Rows(BoundQuery {
+                plan: binder.decorrelated(plan)?,
+                output: Arc::new(Schema::new(fields)),
+            }))
         }
     };
     let mut steps = steps.into_iter().map(finish).collect::<Result<Vec<_>>>()?;
     let locking = super::query::locked_rows(binder, &parameters)?;
     let is_simple = steps.len() == 1 && result.is_none();
-    if let Some(CompoundStep::Modify(dml)) = steps.pop_if(|step| is_simple && matches!(step, CompoundStep::Modify(_))) {
+    if let Some(CompoundStep::Modify(dml)) =
+        steps.pop_if(|step| is_simple && matches!(step, CompoundStep::Modify(_)))
+    {
         return Ok(BoundStatement::Dml(Box::new(DmlStatement { locking, ..*dml })));
     }
     let command = match main {
@@ -139,9 +194,21 @@ pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Resu
         Statement::Merge(_) => "MERGE",
         _ => "SELECT",
     };
-    let result = result.map(|rows| binder.planned(rows, Vec::new()).map(|planned| planned.returned(binder.context.catalog))).transpose()?;
+    let result = result
+        .map(|rows| {
+            binder.planned(rows, Vec::new()).map(|planned| planned.returned(binder.context.catalog))
+        })
+        .transpose()?;
     let reads = binder.reads.borrow().iter().copied().collect();
-    Ok(BoundStatement::Compound(Box::new(CompoundStatement { steps, counted_from, command, result, parameters, locking, reads })))
+    Ok(BoundStatement::Compound(Box::new(CompoundStatement {
+        steps,
+        counted_from,
+        command,
+        result,
+        parameters,
+        locking,
+        reads,
+    })))
 }
 
 impl QueryBinder<'_> {
@@ -164,10 +231,19 @@ impl QueryBinder<'_> {
         let changes = self.without_conflict_subqueries(change)?;
         let (is_alone, mut result) = (is_alone && changes.len() == 1, None);
         for mut change in changes {
-            let rows = list.as_deref().map(|list| self.returning(&mut change, &name, list, is_alone)).transpose()?.flatten();
+            let rows = list
+                .as_deref()
+                .map(|list| self.returning(&mut change, &name, list, is_alone))
+                .transpose()?
+                .flatten();
             self.push_step(PendingStep::Modify(Box::new(change)));
             result = match (result, rows) {
-                (Some(first), Some(second)) => Some(self.set_operation(SetOperator::Union, SetQuantifier::All, first, second)?),
+                (Some(first), Some(second)) => Some(self.set_operation(
+                    SetOperator::Union,
+                    SetQuantifier::All,
+                    first,
+                    second,
+                )?),
                 (_, rows) => rows,
             };
         }
@@ -177,12 +253,22 @@ impl QueryBinder<'_> {
     /// Makes a plan a step. Returns a scan of its result with the same columns.
     pub fn materialized(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
         let schema = plan.schema().clone();
-        let fields: Vec<Field> =
-            schema.fields().iter().enumerate().map(|(at, f)| Field::new(column_name(at), f.data_type().clone(), true)).collect();
-        let source = StepSource { step: self.push_step(PendingStep::Rows(plan)), schema: Arc::new(Schema::new(fields)) };
+        let fields: Vec<Field> = schema
+            .fields()
+            .iter()
+            .enumerate()
+            .map(|(at, f)| Field::new(column_name(at), f.data_type().clone(), true))
+            .collect();
+        let source = StepSource {
+            step: self.push_step(PendingStep::Rows(plan)),
+            schema: Arc::new(Schema::new(fields)),
+        };
         let plan = scan(&self.fresh("step").name, Arc::new(source))?.plan;
-        let columns =
-            plans::columns(&plan).into_iter().zip(schema.columns()).map(|(value, c)| value.alias_qualified(c.relation, c.name)).collect();
+        let columns = plans::columns(&plan)
+            .into_iter()
+            .zip(schema.columns())
+            .map(|(value, c)| value.alias_qualified(c.relation, c.name))
+            .collect();
         plans::project(plan, columns)
     }
 }

@@ -20,19 +20,32 @@ use std::sync::Arc;
 /// Whether the writer can compute an expression from a changed row, without the query engine.
 fn is_of_row(expr: &Expr) -> bool {
     !expr.has(|part| match part {
-        Expr::ScalarFunction(call) => call.func.signature().volatility == Volatility::Stable || registry::callable(call.name()).is_none(),
+        Expr::ScalarFunction(call) => {
+            call.func.signature().volatility == Volatility::Stable
+                || registry::callable(call.name()).is_none()
+        }
         other => matches!(other, Expr::Placeholder(_)) || plans::subquery_of(other).is_some(),
     })
 }
 
-fn encoded(items: &[(String, TypedExpr)], schema: &DFSchema, relation: &Relation) -> Result<ReturningClause> {
-    let exprs = items.iter().map(|(_, value)| encode_expr(&value.expr, schema)).collect::<Result<Vec<_>>>()?;
+fn encoded(
+    items: &[(String, TypedExpr)],
+    schema: &DFSchema,
+    relation: &Relation,
+) -> Result<ReturningClause> {
+    let exprs = items
+        .iter()
+        .map(|(_, value)| encode_expr(&value.expr, schema))
+        .collect::<Result<Vec<_>>>()?;
     let fields = items.iter().zip(&exprs).map(|((name, value), encoded)| {
         let field = Field::new(name, encoded.data_type.clone(), true);
-        let field = match value.expr.try_as_col().and_then(|column| schema.maybe_index_of_column(column)) {
-            Some(position) if !relation.columns[position].hidden => origin::from(field, relation, position),
-            _ => field,
-        };
+        let field =
+            match value.expr.try_as_col().and_then(|column| schema.maybe_index_of_column(column)) {
+                Some(position) if !relation.columns[position].hidden => {
+                    origin::from(field, relation, position)
+                }
+                _ => field,
+            };
         origin::with_type(field, &value.definition(name))
     });
     Ok(ReturningClause { output: Arc::new(Schema::new(fields.collect::<Vec<_>>())), exprs })
@@ -49,7 +62,8 @@ impl QueryBinder<'_> {
     ) -> Result<Option<RowSet>> {
         let relation = change.relation.clone();
         let mut changed = self.stored(&relation, name, false)?;
-        changed.scope.tables[0].schema = (name == relation.name).then(|| relation.schema_name.clone());
+        changed.scope.tables[0].schema =
+            (name == relation.name).then(|| relation.schema_name.clone());
         let before = (self.levels.len(), self.ctes.len(), self.nesting);
         let own = self.list_over(&changed, list);
         let has_star = list.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
@@ -58,18 +72,32 @@ impl QueryBinder<'_> {
             self.ctes.truncate(before.1);
             self.nesting = before.2;
             let both = self.with_others(change, changed, others)?;
-            return self.list_over(&both, list).and_then(|items| self.project(both.plan, items, RowOrder::default())).map(Some);
+            return self
+                .list_over(&both, list)
+                .and_then(|items| self.project(both.plan, items, RowOrder::default()))
+                .map(Some);
         }
         let items = own?;
-        if is_alone && items.iter().all(|(_, value)| is_of_row(&value.expr) && !value.has_padded_parts()) {
-            let items = items.into_iter().map(|(name, value)| Ok((name, self.typed(value)?))).collect::<Result<Vec<_>>>()?;
+        if is_alone
+            && items.iter().all(|(_, value)| is_of_row(&value.expr) && !value.has_padded_parts())
+        {
+            let items = items
+                .into_iter()
+                .map(|(name, value)| Ok((name, self.typed(value)?)))
+                .collect::<Result<Vec<_>>>()?;
             change.returning = Some(encoded(&items, changed.plan.schema(), &relation)?);
             return Ok(None);
         }
-        self.changed_rows(change, changed.plan).and_then(|plan| self.project(plan, items, RowOrder::default())).map(Some)
+        self.changed_rows(change, changed.plan)
+            .and_then(|plan| self.project(plan, items, RowOrder::default()))
+            .map(Some)
     }
 
-    fn list_over(&mut self, input: &FromItem, list: &[SelectItem]) -> Result<Vec<(String, TypedExpr)>> {
+    fn list_over(
+        &mut self,
+        input: &FromItem,
+        list: &[SelectItem],
+    ) -> Result<Vec<(String, TypedExpr)>> {
         self.enter(input, "RETURNING");
         let items = self.select_list(list)?;
         self.leave();
@@ -77,33 +105,64 @@ impl QueryBinder<'_> {
     }
 
     /// Makes the next step return whole rows, and a scan of the table read those.
-    fn changed_rows(&mut self, change: &mut TableModification, mut scan: LogicalPlan) -> Result<LogicalPlan> {
+    fn changed_rows(
+        &mut self,
+        change: &mut TableModification,
+        mut scan: LogicalPlan,
+    ) -> Result<LogicalPlan> {
         let relation = &change.relation;
         let all = relation.columns.iter().zip(plans::columns(&scan)).map(|(column, value)| {
             // New rows have no row id yet.
             let is_unknown = column.is_row_id() && change.kind == DmlKind::Insert;
-            (column.name.clone(), if is_unknown { TypedExpr::literal(0i64) } else { TypedExpr::new(value, column.data_type.clone()) })
+            (
+                column.name.clone(),
+                if is_unknown {
+                    TypedExpr::literal(0i64)
+                } else {
+                    TypedExpr::new(value, column.data_type.clone())
+                },
+            )
         });
         change.returning = Some(encoded(&all.collect::<Vec<_>>(), scan.schema(), relation)?);
         if let LogicalPlan::TableScan(TableScan { source, .. }) = &mut scan {
-            *source = Arc::new(StepSource { step: self.steps.as_ref().map_or(0, Vec::len), schema: relation.schema() });
+            *source = Arc::new(StepSource {
+                step: self.steps.as_ref().map_or(0, Vec::len),
+                schema: relation.schema(),
+            });
         }
         Ok(scan)
     }
 
     /// Computes the matching rows in a step of their own, and joins them to the changed rows on the key that those end up with.
-    fn with_others(&mut self, change: &mut TableModification, changed: FromItem, others: NameScope) -> Result<FromItem> {
+    fn with_others(
+        &mut self,
+        change: &mut TableModification,
+        changed: FromItem,
+        others: NameScope,
+    ) -> Result<FromItem> {
         let (width, mut computed) = (change.relation.columns.len(), Vec::new());
         for value in &mut change.values[width..] {
             let column = self.fresh("value");
-            computed.push(std::mem::replace(value, Expr::Column(column.clone())).alias(column.name));
+            computed
+                .push(std::mem::replace(value, Expr::Column(column.clone())).alias(column.name));
         }
         change.plan = self.materialized(plans::extend(change.plan.clone(), computed)?)?;
-        let (stored, last) = (plans::columns(&changed.plan), &change.values[change.values.len() - width..]);
-        let keys = change.relation.key.iter().map(|at| (stored[*at].clone(), last[*at].clone())).collect();
-        let plan = plans::join(self.changed_rows(change, changed.plan)?, change.plan.clone(), JoinType::Left, keys, None)?;
+        let (stored, last) =
+            (plans::columns(&changed.plan), &change.values[change.values.len() - width..]);
+        let keys =
+            change.relation.key.iter().map(|at| (stored[*at].clone(), last[*at].clone())).collect();
+        let plan = plans::join(
+            self.changed_rows(change, changed.plan)?,
+            change.plan.clone(),
+            JoinType::Left,
+            keys,
+            None,
+        )?;
         let NameScope { tables, columns } = changed.scope;
-        let scope = NameScope { tables: [tables, others.tables].concat(), columns: [columns, others.columns].concat() };
+        let scope = NameScope {
+            tables: [tables, others.tables].concat(),
+            columns: [columns, others.columns].concat(),
+        };
         Ok(FromItem { plan, scope, order: RowOrder::default() })
     }
 }

@@ -36,7 +36,10 @@ pub(super) struct AggregateInput {
 
 impl AggregateInput {
     pub fn filtered(&self, condition: Expr) -> Self {
-        AggregateInput { filter: Some(self.filter.clone().into_iter().fold(condition, Expr::and)), ..self.clone() }
+        AggregateInput {
+            filter: Some(self.filter.clone().into_iter().fold(condition, Expr::and)),
+            ..self.clone()
+        }
     }
 
     pub fn unordered(&self) -> Self {
@@ -60,14 +63,18 @@ fn canonical(name: &str) -> &str {
 
 pub(super) fn is_aggregate(name: &str, syntax: &CallSyntax<'_>) -> bool {
     match canonical(name) {
-        "json_agg" | "json_object_agg" | "jsonb_agg" | "jsonb_object_agg" | "max_by" | "min_by" => true,
+        "json_agg" | "json_object_agg" | "jsonb_agg" | "jsonb_object_agg" | "max_by" | "min_by" => {
+            true
+        }
         "rank" | "dense_rank" | "percent_rank" | "cume_dist" => !syntax.within_group.is_empty(),
         other => registry::aggregate(other).is_some(),
     }
 }
 
 pub(crate) fn aggregate_call(name: &str, args: Vec<Expr>) -> Result<Expr> {
-    Ok(registry::aggregate(name).ok_or_else(|| Error::internal(format!("{name} is not registered")))?.call(args))
+    Ok(registry::aggregate(name)
+        .ok_or_else(|| Error::internal(format!("{name} is not registered")))?
+        .call(args))
 }
 
 fn without_scale(number: &TypedExpr) -> TypedExpr {
@@ -76,35 +83,79 @@ fn without_scale(number: &TypedExpr) -> TypedExpr {
 
 impl QueryBinder<'_> {
     /// The values that a call's rows are ordered by, and the rows.
-    pub(super) fn aggregate_input(&mut self, args: &[TypedExpr], syntax: &CallSyntax<'_>) -> Result<(Vec<TypedExpr>, AggregateInput)> {
-        let items = if syntax.within_group.is_empty() { syntax.order_by } else { syntax.within_group };
-        refuse(&[(syntax.over.is_some() && !items.is_empty(), "aggregate ORDER BY in a window function")])?;
-        let sorted = items.iter().map(|item| self.expr(&item.expr).and_then(|value| self.typed(value))).collect::<Result<Vec<_>>>()?;
-        let order = sorted.iter().zip(items).map(|(value, item)| sort_key(value.clone(), item)).collect::<Result<Vec<_>>>()?;
+    pub(super) fn aggregate_input(
+        &mut self,
+        args: &[TypedExpr],
+        syntax: &CallSyntax<'_>,
+    ) -> Result<(Vec<TypedExpr>, AggregateInput)> {
+        let items =
+            if syntax.within_group.is_empty() { syntax.order_by } else { syntax.within_group };
+        refuse(&[(
+            syntax.over.is_some() && !items.is_empty(),
+            "aggregate ORDER BY in a window function",
+        )])?;
+        let sorted = items
+            .iter()
+            .map(|item| self.expr(&item.expr).and_then(|value| self.typed(value)))
+            .collect::<Result<Vec<_>>>()?;
+        let order = sorted
+            .iter()
+            .zip(items)
+            .map(|(value, item)| sort_key(value.clone(), item))
+            .collect::<Result<Vec<_>>>()?;
         let filter = syntax.filter.map(|filter| self.condition(filter, "FILTER")).transpose()?;
         let window = syntax.over.map(|over| self.window(over)).transpose()?;
-        let depth = self.owner(args.iter().chain(&sorted).map(|value| &value.expr).chain(&filter).collect());
-        Ok((sorted, AggregateInput { depth, distinct: syntax.distinct, filter, ignores_nulls: syntax.ignores_nulls, order, window }))
+        let depth = self
+            .owner(args.iter().chain(&sorted).map(|value| &value.expr).chain(&filter).collect());
+        Ok((
+            sorted,
+            AggregateInput {
+                depth,
+                distinct: syntax.distinct,
+                filter,
+                ignores_nulls: syntax.ignores_nulls,
+                order,
+                window,
+            },
+        ))
     }
 
-    pub(super) fn aggregate_function(&mut self, written: &str, args: Vec<TypedExpr>, syntax: &CallSyntax<'_>) -> Result<TypedExpr> {
+    pub(super) fn aggregate_function(
+        &mut self,
+        written: &str,
+        args: Vec<TypedExpr>,
+        syntax: &CallSyntax<'_>,
+    ) -> Result<TypedExpr> {
         let name = canonical(written);
-        let items = if syntax.within_group.is_empty() { syntax.order_by } else { syntax.within_group };
+        let items =
+            if syntax.within_group.is_empty() { syntax.order_by } else { syntax.within_group };
         let (sorted, mut input) = self.aggregate_input(&args, syntax)?;
         if !syntax.within_group.is_empty() {
-            refuse(&[(syntax.distinct || !syntax.order_by.is_empty(), "DISTINCT or ORDER BY together with WITHIN GROUP")])?;
-            if let Some(of) = sorted[0].enum_type().filter(|_| matches!(name, "mode" | "percentile_disc")) {
+            refuse(&[(
+                syntax.distinct || !syntax.order_by.is_empty(),
+                "DISTINCT or ORDER BY together with WITHIN GROUP",
+            )])?;
+            if let Some(of) =
+                sorted[0].enum_type().filter(|_| matches!(name, "mode" | "percentile_disc"))
+            {
                 let ranks = sorted.into_iter().map(enums::ranked).collect::<Result<_>>()?;
                 return enums::labelled(self.ordered_set(name, args, ranks, items, &input)?, of);
             }
-            let is_member = name == "mode" || (name == "percentile_disc" && args.iter().all(|arg| arg.element_type().is_none()));
-            let flavor = if is_member { sorted[0].clone().into_whole().flavor.unmodified() } else { TypeDetail::Plain };
+            let is_member = name == "mode"
+                || (name == "percentile_disc"
+                    && args.iter().all(|arg| arg.element_type().is_none()));
+            let flavor = if is_member {
+                sorted[0].clone().into_whole().flavor.unmodified()
+            } else {
+                TypeDetail::Plain
+            };
             return self
                 .ordered_set(name, args, sorted, items, &input)
                 .map(|value| if is_member { TypedExpr { flavor, ..value } } else { value });
         }
         if input.distinct && !sorted.iter().all(|key| args.iter().any(|arg| arg.expr == key.expr)) {
-            let message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list";
+            let message =
+                "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list";
             return Err(Error::user(SqlState::INVALID_COLUMN_REFERENCE, message));
         }
         if !name.ends_with("_agg") && !name.ends_with("_value") {
@@ -112,10 +163,19 @@ impl QueryBinder<'_> {
         } else if input.order.is_empty() && !input.distinct && input.window.is_none() {
             input.order = self.rely_on(&self.levels[input.depth].order.clone());
         }
-        let keeps_values = matches!(name, "array_agg" | "max_by" | "min_by" | "first_value" | "last_value");
+        let keeps_values =
+            matches!(name, "array_agg" | "max_by" | "min_by" | "first_value" | "last_value");
         let detail = args.first().and_then(TypedExpr::member_detail).filter(|_| keeps_values);
-        match args.first().and_then(TypedExpr::enum_type).filter(|_| matches!(name, "min" | "max")) {
-            Some(of) => enums::labelled(self.aggregate_of(name, args.into_iter().map(enums::ranked).collect::<Result<_>>()?, &input)?, of),
+        match args.first().and_then(TypedExpr::enum_type).filter(|_| matches!(name, "min" | "max"))
+        {
+            Some(of) => enums::labelled(
+                self.aggregate_of(
+                    name,
+                    args.into_iter().map(enums::ranked).collect::<Result<_>>()?,
+                    &input,
+                )?,
+                of,
+            ),
             None => Ok(self.aggregate_of(name, args, &input)?.with_detail(detail)),
         }
     }
@@ -126,15 +186,27 @@ impl QueryBinder<'_> {
         for expr in exprs {
             plans::visit(expr, &mut |part| {
                 if let Expr::Column(column) | Expr::OuterReferenceColumn(_, column) = part {
-                    owner = owner.max(self.visible_levels().find(|(_, level)| level.type_of(column).is_some()).map(|(depth, _)| depth));
+                    owner = owner.max(
+                        self.visible_levels()
+                            .find(|(_, level)| level.type_of(column).is_some())
+                            .map(|(depth, _)| depth),
+                    );
                 }
             });
         }
         owner.unwrap_or(self.levels.len() - 1)
     }
 
-    fn aggregate_of(&mut self, name: &str, mut args: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
-        let is_statistic = VarianceKind::of(name).is_some() || name.starts_with("regr_") || name.starts_with("covar_") || name == "corr";
+    fn aggregate_of(
+        &mut self,
+        name: &str,
+        mut args: Vec<TypedExpr>,
+        input: &AggregateInput,
+    ) -> Result<TypedExpr> {
+        let is_statistic = VarianceKind::of(name).is_some()
+            || name.starts_with("regr_")
+            || name.starts_with("covar_")
+            || name == "corr";
         match (name, args.as_slice()) {
             ("grouping", [_, ..]) => self.grouping(args, input),
             ("count", []) => self.primitive(name, vec![TypedExpr::literal(1i64)], input),
@@ -142,45 +214,73 @@ impl QueryBinder<'_> {
                 let key = self.call("eddy_sort_key", args)?;
                 self.primitive(name, vec![key], input)
             }
-            ("count" | "approx_distinct", [value]) if value.ty == NUMERIC && (input.distinct || name != "count") => {
+            ("count" | "approx_distinct", [value])
+                if value.ty == NUMERIC && (input.distinct || name != "count") =>
+            {
                 self.primitive(name, vec![without_scale(value)], input)
             }
-            ("median", [value]) if value.ty == NUMERIC => {
-                self.convert(args.remove(0), &LEGACY_NUMERIC).and_then(|value| self.primitive(name, vec![value], input))
-            }
+            ("median", [value]) if value.ty == NUMERIC => self
+                .convert(args.remove(0), &LEGACY_NUMERIC)
+                .and_then(|value| self.primitive(name, vec![value], input)),
             ("sum" | "avg", [_]) => self.total(name, args.remove(0), input),
             ("min" | "max", [value]) if ordering::needs_key(&value.ty) => {
-                let extreme = self.primitive(name, vec![TypedExpr::new(pack(value.expr.clone()), DataType::Binary)], input)?;
+                let extreme = self.primitive(
+                    name,
+                    vec![TypedExpr::new(pack(value.expr.clone()), DataType::Binary)],
+                    input,
+                )?;
                 Ok(TypedExpr::new(unpack(extreme.expr, &value.ty)?, value.ty.clone()))
             }
-            ("min" | "max", [TypedExpr { flavor: TypeDetail::Scalar(_), .. }]) => self.primitive(name, args, input),
-            ("min" | "max", [value]) => Ok(TypedExpr { flavor: value.flavor.clone(), ..self.primitive(name, args, input)? }),
-            ("bool_and" | "bool_or", [value]) if value.is_untyped() => {
-                self.convert(args.remove(0), &DataType::Boolean).and_then(|value| self.primitive(name, vec![value], input))
+            ("min" | "max", [TypedExpr { flavor: TypeDetail::Scalar(_), .. }]) => {
+                self.primitive(name, args, input)
             }
+            ("min" | "max", [value]) => {
+                Ok(TypedExpr { flavor: value.flavor.clone(), ..self.primitive(name, args, input)? })
+            }
+            ("bool_and" | "bool_or", [value]) if value.is_untyped() => self
+                .convert(args.remove(0), &DataType::Boolean)
+                .and_then(|value| self.primitive(name, vec![value], input)),
             ("array_agg", [_]) => self.collected(args.remove(0), input),
             ("json_agg" | "jsonb_agg", [_]) => {
-                let array = self.padded(args.remove(0)).and_then(|value| self.collected(value, input))?;
-                self.call(if name == "json_agg" { "eddy_json_agg" } else { "to_jsonb" }, vec![array])
+                let array =
+                    self.padded(args.remove(0)).and_then(|value| self.collected(value, input))?;
+                self.call(
+                    if name == "json_agg" { "eddy_json_agg" } else { "to_jsonb" },
+                    vec![array],
+                )
             }
-            ("json_object_agg", [_, _]) if input.distinct => {
-                self.aggregate_of("jsonb_object_agg", args, input).and_then(|object| self.convert(object, &JSON))
-            }
+            ("json_object_agg", [_, _]) if input.distinct => self
+                .aggregate_of("jsonb_object_agg", args, input)
+                .and_then(|object| self.convert(object, &JSON)),
             ("json_object_agg" | "jsonb_object_agg", [_, _]) => {
                 // Repeated pairs change nothing.
                 let input = &AggregateInput { distinct: false, ..input.clone() };
                 let (key, value) = (self.padded(args.remove(0))?, self.padded(args.remove(0))?);
-                let key = if key.ty.is_nested() { self.convert(key, &DataType::Utf8)? } else { key };
+                let key =
+                    if key.ty.is_nested() { self.convert(key, &DataType::Utf8)? } else { key };
                 let arrays = vec![self.collected(key, input)?, self.collected(value, input)?];
-                self.call(if name == "json_object_agg" { "eddy_json_object" } else { "eddy_jsonb_object" }, arrays)
+                self.call(
+                    if name == "json_object_agg" {
+                        "eddy_json_object"
+                    } else {
+                        "eddy_jsonb_object"
+                    },
+                    arrays,
+                )
             }
             ("string_agg", [_, _]) => self.concatenated(args.remove(0), args.remove(0), input),
             ("max_by" | "min_by", [_, _]) if input.window.is_none() => {
                 let key = order_key(self.typed(args.remove(1))?)?;
                 let order = vec![key.clone().sort(name == "min_by", false)];
-                self.aggregate_of("first_value", args, &AggregateInput { order, ..input.filtered(key.is_not_null()) })
+                self.aggregate_of(
+                    "first_value",
+                    args,
+                    &AggregateInput { order, ..input.filtered(key.is_not_null()) },
+                )
             }
-            ("first_value" | "last_value", [_]) if self.is_maintained(input) && !input.order.is_empty() => {
+            ("first_value" | "last_value", [_])
+                if self.is_maintained(input) && !input.order.is_empty() =>
+            {
                 self.outermost_value(name == "last_value", args.remove(0), input)
             }
             _ if is_statistic => self.statistic(name, args, input),
@@ -189,24 +289,61 @@ impl QueryBinder<'_> {
     }
 
     /// One call of a function of the engine.
-    pub(super) fn primitive(&mut self, name: &str, args: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
+    pub(super) fn primitive(
+        &mut self,
+        name: &str,
+        args: Vec<TypedExpr>,
+        input: &AggregateInput,
+    ) -> Result<TypedExpr> {
         let written = types_of(&args);
         let mismatch = || unknown(name, &written);
         let function = registry::aggregate(name).ok_or_else(mismatch)?;
         let is_estimate = name == "approx_median" || name.starts_with("approx_percentile");
-        let typed = |arg: TypedExpr| if is_estimate && arg.ty == NUMERIC { self.convert(arg, &DataType::Float64) } else { self.typed(arg) };
+        let typed = |arg: TypedExpr| {
+            if is_estimate && arg.ty == NUMERIC {
+                self.convert(arg, &DataType::Float64)
+            } else {
+                self.typed(arg)
+            }
+        };
         let args = args.into_iter().map(typed).collect::<Result<Vec<_>>>()?;
-        let fields = fields_with_udf(&fields_of(&args), function.as_ref()).map_err(|_| mismatch())?;
+        let fields =
+            fields_with_udf(&fields_of(&args), function.as_ref()).map_err(|_| mismatch())?;
         let ty = function.return_field(&fields).map_err(|_| mismatch())?.data_type().clone();
         let args = as_fields(args, &fields);
         let value = match &input.window {
-            Some(window) => self.over_frames(function.into(), args, ty, window, Some(input), input.ignores_nulls)?,
+            Some(window) => self.over_frames(
+                function.into(),
+                args,
+                ty,
+                window,
+                Some(input),
+                input.ignores_nulls,
+            )?,
             None => {
-                let (filter, nulls) = (input.filter.clone().map(Box::new), input.ignores_nulls.then_some(NullTreatment::IgnoreNulls));
+                let (filter, nulls) = (
+                    input.filter.clone().map(Box::new),
+                    input.ignores_nulls.then_some(NullTreatment::IgnoreNulls),
+                );
                 // DataFusion drops a repeated key from the ordering, but not from the aggregate's state.
-                let is_first = |(at, key): &(usize, &SortExpr)| input.order[..*at].iter().all(|earlier| earlier.expr != key.expr);
-                let order = input.order.iter().enumerate().filter(is_first).map(|(_, key)| key.clone()).collect();
-                let call = Expr::AggregateFunction(AggregateFunction::new_udf(function, args, input.distinct, filter, order, nulls));
+                let is_first = |(at, key): &(usize, &SortExpr)| {
+                    input.order[..*at].iter().all(|earlier| earlier.expr != key.expr)
+                };
+                let order = input
+                    .order
+                    .iter()
+                    .enumerate()
+                    .filter(is_first)
+                    .map(|(_, key)| key.clone())
+                    .collect();
+                let call = Expr::AggregateFunction(AggregateFunction::new_udf(
+                    function,
+                    args,
+                    input.distinct,
+                    filter,
+                    order,
+                    nulls,
+                ));
                 let call = self.levels[input.depth].localize(call)?;
                 self.levels[input.depth].check_calls(&call, "aggregate function arguments")?;
                 self.hoist(input.depth, CallKind::Aggregate, name, call, ty)?
@@ -216,14 +353,21 @@ impl QueryBinder<'_> {
     }
 
     fn grouping(&mut self, keys: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
-        refuse(&[(input.distinct || input.filter.is_some() || input.window.is_some(), "GROUPING with DISTINCT, FILTER or OVER")])?;
+        refuse(&[(
+            input.distinct || input.filter.is_some() || input.window.is_some(),
+            "GROUPING with DISTINCT, FILTER or OVER",
+        )])?;
         if keys.len() > 31 {
-            return Err(Error::user(SqlState("54023"), "GROUPING must have fewer than 32 arguments"));
+            return Err(Error::user(
+                SqlState("54023"),
+                "GROUPING must have fewer than 32 arguments",
+            ));
         }
         let mut mask = lit(0);
         for (bit, key) in keys.into_iter().rev().enumerate() {
             let key = self.levels[input.depth].localize(key.expr)?;
-            let is_absent = self.hoist(input.depth, CallKind::Grouping, "grouping", key, DataType::Boolean)?;
+            let is_absent =
+                self.hoist(input.depth, CallKind::Grouping, "grouping", key, DataType::Boolean)?;
             mask = mask + when(is_absent.expr, lit(1i32 << bit), Some(lit(0)));
         }
         Ok(TypedExpr::new(mask, DataType::Int32))
@@ -234,65 +378,111 @@ impl QueryBinder<'_> {
         let wide = match value.ty {
             DataType::Interval(_) => return self.interval_total(name, value, input),
             DataType::Time64(_) => {
-                let span = self.convert(value, &eddyline_expr::functions::types::ArgType::Interval.arrow())?;
+                let span = self
+                    .convert(value, &eddyline_expr::functions::types::ArgType::Interval.arrow())?;
                 return self.interval_total(name, span, input);
             }
             DataType::LargeList(_) => {
                 refuse(&[(input.distinct, "DISTINCT in a sum or average of vectors")])?;
-                let (function, declared) = (if name == "sum" { vector_totals::SUM } else { vector_totals::AVG }, value.declared());
+                let (function, declared) = (
+                    if name == "sum" { vector_totals::SUM } else { vector_totals::AVG },
+                    value.declared(),
+                );
                 // A `halfvec` is rounded once, at the end.
-                let (own, value) = (value.ty.clone(), self.convert(value, &eddyline_types::vector::data_type())?);
+                let (own, value) =
+                    (value.ty.clone(), self.convert(value, &eddyline_types::vector::data_type())?);
                 let total = self.primitive(function, vec![value], input)?;
                 return Ok(self.convert(total, &own)?.declared_as(declared));
             }
             DataType::Float32 if name == "sum" => {
-                return self.primitive(name, vec![value], input).and_then(|sum| self.convert(sum, &DataType::Float32));
+                return self
+                    .primitive(name, vec![value], input)
+                    .and_then(|sum| self.convert(sum, &DataType::Float32));
             }
-            DataType::Float32 | DataType::Float64 => return self.primitive(name, vec![value], input),
+            DataType::Float32 | DataType::Float64 => {
+                return self.primitive(name, vec![value], input);
+            }
             DataType::Int16 | DataType::Int32 if name == "sum" => DataType::Int64,
             DataType::Decimal128(..=28, scale) => DataType::Decimal128(38, scale),
             NUMERIC => NUMERIC,
             DataType::Decimal128(..) | DataType::Decimal256(..) | DataType::Null => {
-                return self.convert(value, &NUMERIC).and_then(|value| self.total(name, value, input));
+                return self
+                    .convert(value, &NUMERIC)
+                    .and_then(|value| self.total(name, value, input));
             }
             _ if value.ty.is_integer() => DataType::Decimal128(38, 0),
             _ => return Err(unknown(name, &[value.ty])),
         };
         let sum = match wide == NUMERIC && input.distinct {
             true => self.over_equal_numbers("sum", "max", &value, input)?,
-            false => self.primitive("sum", vec![TypedExpr::new(casts::widen(value.expr.clone(), &value.ty, &wide), wide)], input)?,
+            false => self.primitive(
+                "sum",
+                vec![TypedExpr::new(casts::widen(value.expr.clone(), &value.ty, &wide), wide)],
+                input,
+            )?,
         };
         if name == "sum" {
             Ok(sum)
         } else {
-            self.aggregate_of("count", vec![value], input).and_then(|count| self.operator("/", sum, count))
+            self.aggregate_of("count", vec![value], input)
+                .and_then(|count| self.operator("/", sum, count))
         }
     }
 
     /// An aggregate that takes `1.0` and `1.00` as one value. Its result is padded to the `min` or `max` of their scales.
-    fn over_equal_numbers(&mut self, name: &str, extreme: &str, value: &TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
-        let (result, scales) = (self.primitive(name, vec![without_scale(value)], input)?, self.call("scale", vec![value.clone()])?);
-        let scale = self.primitive(extreme, vec![scales], &AggregateInput { distinct: false, ..input.unordered() })?;
+    fn over_equal_numbers(
+        &mut self,
+        name: &str,
+        extreme: &str,
+        value: &TypedExpr,
+        input: &AggregateInput,
+    ) -> Result<TypedExpr> {
+        let (result, scales) = (
+            self.primitive(name, vec![without_scale(value)], input)?,
+            self.call("scale", vec![value.clone()])?,
+        );
+        let scale = self.primitive(
+            extreme,
+            vec![scales],
+            &AggregateInput { distinct: false, ..input.unordered() },
+        )?;
         let scale = self.call("coalesce", vec![scale, TypedExpr::literal(0)])?;
-        self.call("round", vec![TypedExpr::literal(0), scale]).and_then(|zero| self.operator("+", result, zero))
+        self.call("round", vec![TypedExpr::literal(0), scale])
+            .and_then(|zero| self.operator("+", result, zero))
     }
 
-    fn interval_total(&mut self, name: &str, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
+    fn interval_total(
+        &mut self,
+        name: &str,
+        value: TypedExpr,
+        input: &AggregateInput,
+    ) -> Result<TypedExpr> {
         if input.distinct {
-            return self
-                .sorted(value, input)
-                .and_then(|all| self.call("eddy_interval_total", vec![all, TypedExpr::literal(name == "avg")]));
+            return self.sorted(value, input).and_then(|all| {
+                self.call("eddy_interval_total", vec![all, TypedExpr::literal(name == "avg")])
+            });
         }
         let mut sums = Vec::new();
         for field in ["eddy_interval_months", "eddy_interval_days", "eddy_interval_micros"] {
-            let sum = self.call(field, vec![value.clone()]).and_then(|field| self.total("sum", field, input))?;
+            let sum = self
+                .call(field, vec![value.clone()])
+                .and_then(|field| self.total("sum", field, input))?;
             sums.push(self.convert(sum, &DataType::Int64)?);
         }
-        sums.push(if name == "sum" { TypedExpr::literal(1i64) } else { self.primitive("count", vec![value], input)? });
+        sums.push(if name == "sum" {
+            TypedExpr::literal(1i64)
+        } else {
+            self.primitive("count", vec![value], input)?
+        });
         self.call("eddy_interval_quotient", sums)
     }
 
-    fn statistic(&mut self, name: &str, args: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
+    fn statistic(
+        &mut self,
+        name: &str,
+        args: Vec<TypedExpr>,
+        input: &AggregateInput,
+    ) -> Result<TypedExpr> {
         if !args.iter().all(|arg| arg.is_untyped() || arg.ty.is_number()) {
             return Err(unknown(name, &types_of(&args)));
         }
@@ -312,10 +502,17 @@ impl QueryBinder<'_> {
                 let (negative, positive) = (of_sign("<")?, of_sign(">")?);
                 squares = self.operator("+", negative, positive)?;
             }
-            let sums = vec![self.aggregate_of("count", args, input)?, self.total("sum", number, input)?, squares];
+            let sums = vec![
+                self.aggregate_of("count", args, input)?,
+                self.total("sum", number, input)?,
+                squares,
+            ];
             return self.apply(&statistic.function(), sums);
         }
-        let mut args = args.into_iter().map(|arg| self.convert(arg, &DataType::Float64)).collect::<Result<Vec<_>>>()?;
+        let mut args = args
+            .into_iter()
+            .map(|arg| self.convert(arg, &DataType::Float64))
+            .collect::<Result<Vec<_>>>()?;
         if name == "regr_count" && args.len() == 2 && !input.distinct {
             let pairs = input.filtered(args.remove(1).expr.is_not_null());
             return self.primitive("count", args, &pairs);
@@ -328,8 +525,12 @@ impl QueryBinder<'_> {
         let result = self.primitive(name, args.clone(), input)?;
         if name == "corr" && !input.distinct {
             // The engine returns NULL for any single pair; it is NaN for one that is not finite.
-            let zeros = TypedExpr::new(args[0].expr.clone() * lit(0f64) + args[1].expr.clone() * lit(0f64), DataType::Float64);
-            let is_nan = (self.primitive("sum", vec![zeros], input)?.expr + lit(1f64)).not_eq(lit(1f64));
+            let zeros = TypedExpr::new(
+                args[0].expr.clone() * lit(0f64) + args[1].expr.clone() * lit(0f64),
+                DataType::Float64,
+            );
+            let is_nan =
+                (self.primitive("sum", vec![zeros], input)?.expr + lit(1f64)).not_eq(lit(1f64));
             return Ok(TypedExpr::new(when(is_nan, lit(f64::NAN), Some(result.expr)), result.ty));
         }
         if !matches!(name, "var_pop" | "stddev_pop") || self.binder.for_view {
@@ -341,9 +542,17 @@ impl QueryBinder<'_> {
     }
 
     /// The values in one array. Distinct ones are sorted, as in PostgreSQL.
-    pub(super) fn collected(&mut self, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
+    pub(super) fn collected(
+        &mut self,
+        value: TypedExpr,
+        input: &AggregateInput,
+    ) -> Result<TypedExpr> {
         let value = self.displayed(value)?;
-        if input.distinct { self.sorted(value, input) } else { self.primitive("array_agg", vec![value], input) }
+        if input.distinct {
+            self.sorted(value, input)
+        } else {
+            self.primitive("array_agg", vec![value], input)
+        }
     }
 
     /// The values in the order of the first key, which is the value itself.
@@ -352,29 +561,55 @@ impl QueryBinder<'_> {
             return enums::labelled(self.sorted(enums::ranked(value)?, input)?, of);
         }
         if value.declared().is_some_and(|row| row.has_enum()) && value.element_type().is_none() {
-            let (ty, is_row) = (DataType::new_list(value.ty.clone(), true), value.expr.clone().is_not_null());
-            let pair = row_of(vec![("key".into(), enums::ranked(value.clone())?), ("value".into(), value.clone())])?;
-            let pairs = self.sorted(TypedExpr::new(when(is_row, pair.expr, None), pair.ty), input)?;
-            return Ok(TypedExpr::new(internal("eddy_second_fields", vec![null(&ty)?, pairs.expr]), ty).declared_as(value.declared()));
+            let (ty, is_row) =
+                (DataType::new_list(value.ty.clone(), true), value.expr.clone().is_not_null());
+            let pair = row_of(vec![
+                ("key".into(), enums::ranked(value.clone())?),
+                ("value".into(), value.clone()),
+            ])?;
+            let pairs =
+                self.sorted(TypedExpr::new(when(is_row, pair.expr, None), pair.ty), input)?;
+            return Ok(TypedExpr::new(
+                internal("eddy_second_fields", vec![null(&ty)?, pairs.expr]),
+                ty,
+            )
+            .declared_as(value.declared()));
         }
-        let (descending, nulls_first) = input.order.first().map_or((false, false), |key| (!key.asc, key.nulls_first));
+        let (descending, nulls_first) =
+            input.order.first().map_or((false, false), |key| (!key.asc, key.nulls_first));
         let array = self.primitive("array_agg", vec![value], &input.unordered())?;
         self.call(
             "eddy_sorted",
-            vec![array, TypedExpr::literal(descending), TypedExpr::literal(nulls_first), TypedExpr::literal(input.distinct)],
+            vec![
+                array,
+                TypedExpr::literal(descending),
+                TypedExpr::literal(nulls_first),
+                TypedExpr::literal(input.distinct),
+            ],
         )
     }
 
-    fn concatenated(&mut self, value: TypedExpr, delimiter: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
+    fn concatenated(
+        &mut self,
+        value: TypedExpr,
+        delimiter: TypedExpr,
+        input: &AggregateInput,
+    ) -> Result<TypedExpr> {
         let ty = if value.ty == DataType::Binary { DataType::Binary } else { DataType::Utf8 };
-        let (value, delimiter) = (self.convert(value, &ty)?, folded(self.convert(delimiter, &ty)?)?);
+        let (value, delimiter) =
+            (self.convert(value, &ty)?, folded(self.convert(delimiter, &ty)?)?);
         if delimiter.text().is_some() && !input.distinct && input.window.is_none() {
             return self.primitive("string_agg", vec![value, delimiter], input);
         }
         let varies = delimiter.expr.any_column_refs() || delimiter.expr.contains_outer();
-        refuse(&[(varies && input.distinct, "string_agg(DISTINCT ...) with a delimiter that varies")])?;
-        let delimiters = if varies { self.collected(delimiter, input)? } else { self.array(vec![delimiter])? };
-        self.collected(value, input).and_then(|values| self.call("eddy_joined", vec![values, delimiters]))
+        refuse(&[(
+            varies && input.distinct,
+            "string_agg(DISTINCT ...) with a delimiter that varies",
+        )])?;
+        let delimiters =
+            if varies { self.collected(delimiter, input)? } else { self.array(vec![delimiter])? };
+        self.collected(value, input)
+            .and_then(|values| self.call("eddy_joined", vec![values, delimiters]))
     }
 
     fn ordered_set(
@@ -386,36 +621,65 @@ impl QueryBinder<'_> {
         input: &AggregateInput,
     ) -> Result<TypedExpr> {
         match (name, direct.as_slice(), sorted.as_slice()) {
-            ("rank" | "dense_rank" | "percent_rank" | "cume_dist", ..) if direct.len() == items.len() => {
+            ("rank" | "dense_rank" | "percent_rank" | "cume_dist", ..)
+                if direct.len() == items.len() =>
+            {
                 self.hypothetical(name, direct, sorted, input)
             }
-            ("percentile_cont" | "percentile_disc", [_], [_]) => self.percentile(name, direct.remove(0), sorted.remove(0), input),
-            ("mode", [], [value]) if value.ty == NUMERIC => self.over_equal_numbers(name, "min", value, input),
+            ("percentile_cont" | "percentile_disc", [_], [_]) => {
+                self.percentile(name, direct.remove(0), sorted.remove(0), input)
+            }
+            ("mode", [], [value]) if value.ty == NUMERIC => {
+                self.over_equal_numbers(name, "min", value, input)
+            }
             ("mode", [], [value]) if ordering::needs_key(&value.ty) => {
-                let packed = self.primitive(name, vec![TypedExpr::new(pack(value.expr.clone()), DataType::Binary)], input)?;
+                let packed = self.primitive(
+                    name,
+                    vec![TypedExpr::new(pack(value.expr.clone()), DataType::Binary)],
+                    input,
+                )?;
                 Ok(TypedExpr::new(unpack(packed.expr, &value.ty)?, value.ty.clone()))
             }
             // RisingWave's form. The exact value is within any relative error.
             ("approx_percentile_cont", [_, error], [_]) if !error.ty.is_integer() => {
                 let error = folded(self.convert(direct.remove(1), &DataType::Float64)?)?.expr;
                 if !(lit(0f64) < error && error < lit(1f64)) {
-                    return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "the relative error must be a constant between 0 and 1"));
+                    return Err(Error::user(
+                        SqlState::INVALID_PARAMETER_VALUE,
+                        "the relative error must be a constant between 0 and 1",
+                    ));
                 }
-                self.convert(sorted.remove(0), &DataType::Float64)
-                    .and_then(|value| self.percentile("percentile_disc", direct.remove(0), value, input))
+                self.convert(sorted.remove(0), &DataType::Float64).and_then(|value| {
+                    self.percentile("percentile_disc", direct.remove(0), value, input)
+                })
             }
-            ("sum" | "avg" | "min" | "max" | "count", [_, ..], _) => Err(unknown(name, &types_of(&[direct, sorted].concat()))),
-            _ if registry::aggregate(name).is_some_and(|function| !function.supports_within_group_clause()) => Err(Error::user(
-                SqlState::WRONG_OBJECT_TYPE,
-                format!("{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP"),
-            )),
+            ("sum" | "avg" | "min" | "max" | "count", [_, ..], _) => {
+                Err(unknown(name, &types_of(&[direct, sorted].concat())))
+            }
+            _ if registry::aggregate(name)
+                .is_some_and(|function| !function.supports_within_group_clause()) =>
+            {
+                Err(Error::user(
+                    SqlState::WRONG_OBJECT_TYPE,
+                    format!(
+                        "{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP"
+                    ),
+                ))
+            }
             _ => self.primitive(name, [sorted, direct].concat(), input),
         }
     }
 
-    fn percentile(&mut self, name: &str, fraction: TypedExpr, mut value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
+    fn percentile(
+        &mut self,
+        name: &str,
+        fraction: TypedExpr,
+        mut value: TypedExpr,
+        input: &AggregateInput,
+    ) -> Result<TypedExpr> {
         if name == "percentile_cont" && matches!(value.ty, DataType::Time64(_)) {
-            value = self.convert(value, &eddyline_expr::functions::types::ArgType::Interval.arrow())?;
+            value =
+                self.convert(value, &eddyline_expr::functions::types::ArgType::Interval.arrow())?;
         }
         if name == "percentile_cont" && !matches!(value.ty, DataType::Interval(_)) {
             if !value.ty.is_number() {
@@ -424,52 +688,101 @@ impl QueryBinder<'_> {
             value = self.convert(value, &DataType::Float64)?;
         }
         let is_single = fraction.element_type().is_none();
-        let fraction =
-            folded(self.convert(fraction, &if is_single { DataType::Float64 } else { DataType::new_list(DataType::Float64, true) })?)?;
+        let fraction = folded(self.convert(
+            fraction,
+            &if is_single {
+                DataType::Float64
+            } else {
+                DataType::new_list(DataType::Float64, true)
+            },
+        )?)?;
         let is_valid = (lit(0f64)..=lit(1f64)).contains(&fraction.expr);
-        if let Some(value) = fraction.expr.as_literal().filter(|value| is_single && !is_valid && !value.is_null()) {
-            return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("percentile value {value} is not between 0 and 1")));
+        if let Some(value) =
+            fraction.expr.as_literal().filter(|value| is_single && !is_valid && !value.is_null())
+        {
+            return Err(Error::user(
+                SqlState::NUMERIC_OUT_OF_RANGE,
+                format!("percentile value {value} is not between 0 and 1"),
+            ));
         }
         if self.is_maintained(input)
             && !ordering::needs_key(&value.ty)
             && let Some(fractions) = super::incremental::constant_fractions(&fraction.expr)
         {
-            let each = fractions.into_iter().map(|fraction| self.percentile(name, TypedExpr::literal(fraction), value.clone(), input));
+            let each = fractions.into_iter().map(|fraction| {
+                self.percentile(name, TypedExpr::literal(fraction), value.clone(), input)
+            });
             let all = each.collect::<Result<Vec<_>>>()?;
             let (has_values, array) = (all[0].expr.clone().is_not_null(), self.array(all)?);
             return Ok(TypedExpr::new(when(has_values, array.expr, None), array.ty));
         }
         // The engine's functions return one value per group instead of all, which a view would store.
         if is_valid && !ordering::needs_key(&value.ty) {
-            return self.primitive(if name == "percentile_cont" { "eddy_interpolated" } else { name }, vec![value, fraction], input);
+            return self.primitive(
+                if name == "percentile_cont" { "eddy_interpolated" } else { name },
+                vec![value, fraction],
+                input,
+            );
         }
         let values = self.sorted(value.clone(), &input.filtered(value.expr.is_not_null()))?;
         let fractions = if is_single { self.array(vec![fraction])? } else { fraction };
         let all = self.call(&format!("eddy_{name}"), vec![values, fractions])?;
-        if is_single { self.call("eddy_element", vec![all, TypedExpr::literal(1)]) } else { Ok(all) }
+        if is_single {
+            self.call("eddy_element", vec![all, TypedExpr::literal(1)])
+        } else {
+            Ok(all)
+        }
     }
 
     /// The rank that a row would have, from the number of rows that sort before it.
-    fn hypothetical(&mut self, name: &str, row: Vec<TypedExpr>, sorted: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
-        self.levels[input.depth].ranks_column |= row.iter().any(|value| value.expr.any_column_refs());
+    fn hypothetical(
+        &mut self,
+        name: &str,
+        row: Vec<TypedExpr>,
+        sorted: Vec<TypedExpr>,
+        input: &AggregateInput,
+    ) -> Result<TypedExpr> {
+        self.levels[input.depth].ranks_column |=
+            row.iter().any(|value| value.expr.any_column_refs());
         let mut is_counted = lit(name == "cume_dist");
         for ((value, given), key) in sorted.iter().zip(row).zip(&input.order).rev() {
             let mut pair = self.comparable("<", vec![value.clone(), given])?;
             let (given, value) = (pair.remove(1), pair.remove(0));
-            let by_null = if key.nulls_first { value.clone().is_null() } else { given.clone().is_null() };
-            let is_before = if key.asc { value.clone().lt(given.clone()) } else { value.clone().gt(given.clone()) };
-            let is_peer = datafusion::logical_expr::binary_expr(value, datafusion::logical_expr::Operator::IsNotDistinctFrom, given);
+            let by_null =
+                if key.nulls_first { value.clone().is_null() } else { given.clone().is_null() };
+            let is_before = if key.asc {
+                value.clone().lt(given.clone())
+            } else {
+                value.clone().gt(given.clone())
+            };
+            let is_peer = datafusion::logical_expr::binary_expr(
+                value,
+                datafusion::logical_expr::Operator::IsNotDistinctFrom,
+                given,
+            );
             is_counted = when(is_peer, is_counted, Some(is_before.or(by_null)));
         }
         let (all, distinct) = (input.unordered(), name == "dense_rank");
-        let counted =
-            if distinct { vec![self.row(sorted.into_iter().map(|value| ("key".to_owned(), value)).collect())?] } else { Vec::new() };
-        let before = self.aggregate_of("count", counted, &AggregateInput { distinct, ..all.filtered(is_counted) })?;
+        let counted = if distinct {
+            vec![self.row(sorted.into_iter().map(|value| ("key".to_owned(), value)).collect())?]
+        } else {
+            Vec::new()
+        };
+        let before = self.aggregate_of(
+            "count",
+            counted,
+            &AggregateInput { distinct, ..all.filtered(is_counted) },
+        )?;
         if name == "rank" || distinct {
             return self.operator("+", before, TypedExpr::literal(1));
         }
-        let (rows, itself) = (self.aggregate_of("count", Vec::new(), &all)?, TypedExpr::literal(f64::from(name == "cume_dist")));
-        let (before, rows) = (self.operator("+", before, itself.clone())?, self.operator("+", rows, itself)?);
-        self.call("greatest", vec![rows, TypedExpr::literal(1)]).and_then(|rows| self.operator("/", before, rows))
+        let (rows, itself) = (
+            self.aggregate_of("count", Vec::new(), &all)?,
+            TypedExpr::literal(f64::from(name == "cume_dist")),
+        );
+        let (before, rows) =
+            (self.operator("+", before, itself.clone())?, self.operator("+", rows, itself)?);
+        self.call("greatest", vec![rows, TypedExpr::literal(1)])
+            .and_then(|rows| self.operator("/", before, rows))
     }
 }

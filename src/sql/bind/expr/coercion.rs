@@ -31,16 +31,30 @@ use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::ast::{self, ArrayElemTypeDef};
 
 /// The catalog's `regproc` columns. They hold names here, and built-in functions have no object identifiers.
-const FUNCTION_COLUMNS: [&str; 9] =
-    ["oprcode", "prsstart", "prstoken", "prsend", "prsheadline", "prslextype", "tmplinit", "tmpllexize", "amhandler"];
+const FUNCTION_COLUMNS: [&str; 9] = [
+    "oprcode",
+    "prsstart",
+    "prstoken",
+    "prsend",
+    "prsheadline",
+    "prslextype",
+    "tmplinit",
+    "tmpllexize",
+    "amhandler",
+];
 
 fn is_object_id(of: &ast::DataType) -> bool {
-    matches!(of.to_string().to_lowercase().trim_start_matches("pg_catalog."), "regclass" | "regtype" | "regnamespace")
+    matches!(
+        of.to_string().to_lowercase().trim_start_matches("pg_catalog."),
+        "regclass" | "regtype" | "regnamespace"
+    )
 }
 
 pub(super) fn is_padded(column: &ColumnDef) -> bool {
-    matches!(TypeDetail::of(column), TypeDetail::Char(_) | TypeDetail::Scalar(SqlType::Char(Some(_))))
-        || column.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
+    matches!(
+        TypeDetail::of(column),
+        TypeDetail::Char(_) | TypeDetail::Scalar(SqlType::Char(Some(_)))
+    ) || column.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
 }
 
 fn may_differ_in_length(value: &TypedExpr, length: u32) -> bool {
@@ -61,7 +75,9 @@ pub(super) fn leaf(ty: &DataType) -> &DataType {
 pub(super) fn type_beside(value: &TypedExpr, other: &DataType) -> DataType {
     match (value.text(), other) {
         _ if !value.is_untyped() || value.is_null() => other.clone(),
-        (Some(text), of) if of.is_decimal() => Numeric::parse(text).map_or(NUMERIC, |number| literal_type(&number)),
+        (Some(text), of) if of.is_decimal() => {
+            Numeric::parse(text).map_or(NUMERIC, |number| literal_type(&number))
+        }
         (_, of) if leaf(of).is_decimal() => map_leaf_types(of, &|_| NUMERIC),
         _ => other.clone(),
     }
@@ -85,11 +101,16 @@ impl QueryBinder<'_> {
         let value = match &value.expr {
             _ if value.ty == *to => return Ok(value),
             Expr::Placeholder(untyped) if value.is_untyped() => {
-                let known = self.inference.parameters[parameter_index(&untyped.id)?].get_or_insert_with(|| to.clone());
+                let known = self.inference.parameters[parameter_index(&untyped.id)?]
+                    .get_or_insert_with(|| to.clone());
                 parameter(&untyped.id, Some(known.clone()))
             }
-            _ if value.is_untyped() && value.is_null() => return Ok(TypedExpr::new(null(to)?, to.clone())),
-            _ if to.is_nested() && value.text().is_some_and(has_bounds) => return Err(unsupported("an array with explicit bounds")),
+            _ if value.is_untyped() && value.is_null() => {
+                return Ok(TypedExpr::new(null(to)?, to.clone()));
+            }
+            _ if to.is_nested() && value.text().is_some_and(has_bounds) => {
+                return Err(unsupported("an array with explicit bounds"));
+            }
             Expr::Literal(text, _) if value.is_untyped() => {
                 self.relative_time(&value, to)?.unwrap_or_else(|| TypedExpr::literal(text.clone()))
             }
@@ -97,43 +118,65 @@ impl QueryBinder<'_> {
             _ if is_text(to) => self.displayed(value)?,
             _ => value,
         };
-        let prints = *to == DataType::Utf8 || *leaf(to) == DataType::Utf8 && value.element_type().is_some();
+        let prints =
+            *to == DataType::Utf8 || *leaf(to) == DataType::Utf8 && value.element_type().is_some();
         if prints && !self.binder.for_view && !self.inference.is_of_column {
-            let settings = text_style::SETTINGS.map(|name| self.binder.context.settings.get(name).map_or("", String::as_str));
+            let settings = text_style::SETTINGS
+                .map(|name| self.binder.context.settings.get(name).map_or("", String::as_str));
             if TextStyle::parse(settings).changes(&value.ty) {
-                let args = [self.in_session_zone(value)?.expr].into_iter().chain(settings.map(|setting| TypedExpr::literal(setting).expr));
-                return self.convert(TypedExpr::new(internal("eddy_styled", args.collect()), DataType::Utf8), to);
+                let args = [self.in_session_zone(value)?.expr]
+                    .into_iter()
+                    .chain(settings.map(|setting| TypedExpr::literal(setting).expr));
+                return self.convert(
+                    TypedExpr::new(internal("eddy_styled", args.collect()), DataType::Utf8),
+                    to,
+                );
             }
         }
         if let Some(parsed) = self.cast_in_date_style(&value, to)? {
             return Ok(parsed);
         }
         let Some(zone) = self.binder.zone.clone() else { return plain_cast(value, to) };
-        let shifted = |binder: &mut Self, value: TypedExpr| binder.call("timezone", vec![TypedExpr::literal(&*zone), value]);
+        let shifted = |binder: &mut Self, value: TypedExpr| {
+            binder.call("timezone", vec![TypedExpr::literal(&*zone), value])
+        };
         let value = match (&value.ty, to) {
-            (DataType::Utf8 | DataType::Time64(_) | DataType::Timestamp(_, Some(_)), &TIMETZ) => self.zoned_time(value, &zone)?,
-            (from, DataType::List(_)) if *leaf(to) == TIMETZ && matches!(leaf(from), DataType::Utf8 | DataType::Time64(_)) => {
+            (DataType::Utf8 | DataType::Time64(_) | DataType::Timestamp(_, Some(_)), &TIMETZ) => {
+                self.zoned_time(value, &zone)?
+            }
+            (from, DataType::List(_))
+                if *leaf(to) == TIMETZ
+                    && matches!(leaf(from), DataType::Utf8 | DataType::Time64(_)) =>
+            {
                 self.zoned_times(value, to, &zone)?
             }
             (DataType::Utf8, _) => plain_cast(value, &labelled(to, &zone))?,
             (_, DataType::Utf8) => self.in_session_zone(value)?,
-            (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_)) => {
-                shifted(self, value)?
-            }
+            (
+                DataType::Timestamp(_, Some(_)),
+                DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_),
+            ) => shifted(self, value)?,
             (DataType::Timestamp(_, None) | DataType::Date32, DataType::Timestamp(_, Some(_))) => {
                 shifted(self, plain_cast(value, &TIMESTAMP)?)?
             }
-            (from, _) if from.is_nested() && [from, to].iter().any(|ty| labelled(ty, &zone) != **ty) => match (leaf(from), leaf(to)) {
-                (DataType::Utf8, _) => plain_cast(value, &labelled(to, &zone))?,
-                (_, DataType::Utf8) => self.in_session_zone(value)?,
-                _ => {
-                    let checked = plain_cast(value.clone(), to)?;
-                    TypedExpr {
-                        expr: internal("eddy_cast_in_zone", vec![null(to)?, value.expr, TypedExpr::literal(&*zone).expr]),
-                        ..checked
+            (from, _)
+                if from.is_nested() && [from, to].iter().any(|ty| labelled(ty, &zone) != **ty) =>
+            {
+                match (leaf(from), leaf(to)) {
+                    (DataType::Utf8, _) => plain_cast(value, &labelled(to, &zone))?,
+                    (_, DataType::Utf8) => self.in_session_zone(value)?,
+                    _ => {
+                        let checked = plain_cast(value.clone(), to)?;
+                        TypedExpr {
+                            expr: internal(
+                                "eddy_cast_in_zone",
+                                vec![null(to)?, value.expr, TypedExpr::literal(&*zone).expr],
+                            ),
+                            ..checked
+                        }
                     }
                 }
-            },
+            }
             _ => value,
         };
         plain_cast(value, to)
@@ -141,7 +184,9 @@ impl QueryBinder<'_> {
 
     /// `'now'`, `'today'`, `'tomorrow'` and `'yesterday'`.
     fn relative_time(&mut self, value: &TypedExpr, to: &DataType) -> Result<Option<TypedExpr>> {
-        let word = value.text().filter(|_| matches!(to, DataType::Date32 | DataType::Timestamp(..) | DataType::Time64(_)));
+        let word = value.text().filter(|_| {
+            matches!(to, DataType::Date32 | DataType::Timestamp(..) | DataType::Time64(_))
+        });
         let days = match word.map(|word| word.trim().to_lowercase()).as_deref() {
             Some("now") => return self.call("now", Vec::new()).map(Some),
             Some("yesterday") => -1,
@@ -164,9 +209,13 @@ impl QueryBinder<'_> {
     /// Catalog identifiers and vectors as the text that PostgreSQL prints.
     pub fn displayed(&mut self, mut value: TypedExpr) -> Result<TypedExpr> {
         match std::mem::replace(&mut value.flavor, TypeDetail::Plain) {
-            TypeDetail::ObjectId("regtype") => self.call("format_type", vec![value, TypedExpr::literal(None::<i32>)]),
+            TypeDetail::ObjectId("regtype") => {
+                self.call("format_type", vec![value, TypedExpr::literal(None::<i32>)])
+            }
             TypeDetail::ObjectId(kind) => self.call(&format!("eddy_{kind}"), vec![value]),
-            TypeDetail::Vector => self.call("array_to_string", vec![value, TypedExpr::literal(" ")]),
+            TypeDetail::Vector => {
+                self.call("array_to_string", vec![value, TypedExpr::literal(" ")])
+            }
             flavor => Ok(TypedExpr { flavor, ..value }),
         }
     }
@@ -175,38 +224,62 @@ impl QueryBinder<'_> {
     pub fn padded(&mut self, value: TypedExpr) -> Result<TypedExpr> {
         match value.flavor {
             TypeDetail::Char(0) => Ok(value.with_own_padding()),
-            TypeDetail::Char(length) => self.call("rpad", vec![value, TypedExpr::literal(length as i32)]),
+            TypeDetail::Char(length) => {
+                self.call("rpad", vec![value, TypedExpr::literal(length as i32)])
+            }
             TypeDetail::Scalar(SqlType::Char(Some(length)))
-                if value.element_type().is_some() && self.binder.context.catalog.codec >= eddyline_protocol::codec::DOMAINS =>
+                if value.element_type().is_some()
+                    && self.binder.context.catalog.codec >= eddyline_protocol::codec::DOMAINS =>
             {
                 self.call("eddy_padded", vec![value, TypedExpr::literal(length as i32)])
             }
-            _ if is_composite(&value.ty) && value.declared().is_some_and(|row| row.fields.iter().any(is_padded)) => {
-                let fields =
-                    field_values(&value)?.into_iter().map(|(name, field)| Ok((name, self.padded(field).and_then(|f| self.typed(f))?)));
+            _ if is_composite(&value.ty)
+                && value.declared().is_some_and(|row| row.fields.iter().any(is_padded)) =>
+            {
+                let fields = field_values(&value)?.into_iter().map(|(name, field)| {
+                    Ok((name, self.padded(field).and_then(|f| self.typed(f))?))
+                });
                 let row = row_of(fields.collect::<Result<_>>()?)?;
-                TypedExpr::new(when(value.expr.is_not_null(), row.expr, None), row.ty).within_limits()
+                TypedExpr::new(when(value.expr.is_not_null(), row.expr, None), row.ty)
+                    .within_limits()
             }
             _ => Ok(value),
         }
     }
 
     /// The type that holds all values, or the first pair of types that have none.
-    pub(super) fn common_type(&self, values: &[TypedExpr]) -> std::result::Result<DataType, (DataType, DataType)> {
+    pub(super) fn common_type(
+        &self,
+        values: &[TypedExpr],
+    ) -> std::result::Result<DataType, (DataType, DataType)> {
         self.joint_type(values, common_type)
     }
 
     /// The type in which values compare. Constants take that of a decimal if they fit it exactly, so that it needs no cast.
-    pub(super) fn comparison_type(&self, values: &[TypedExpr]) -> std::result::Result<DataType, (DataType, DataType)> {
+    pub(super) fn comparison_type(
+        &self,
+        values: &[TypedExpr],
+    ) -> std::result::Result<DataType, (DataType, DataType)> {
         let joint = self.joint_type(values, comparison_type)?;
         let fits = |value: &TypedExpr, to: &DataType| {
-            let key = |number: &ScalarValue| casts::constant(number, &NUMERIC).ok().map(|number| ordering::canonical(lit(number)));
+            let key = |number: &ScalarValue| {
+                casts::constant(number, &NUMERIC)
+                    .ok()
+                    .map(|number| ordering::canonical(lit(number)))
+            };
             value.ty == *to
-                || value.expr.as_literal().is_some_and(|number| casts::constant(number, to).is_ok_and(|cast| key(&cast) == key(number)))
+                || value.expr.as_literal().is_some_and(|number| {
+                    casts::constant(number, to).is_ok_and(|cast| key(&cast) == key(number))
+                })
         };
-        let own = values.iter().find(|value| value.expr.as_literal().is_none()).map(|value| &value.ty);
+        let own =
+            values.iter().find(|value| value.expr.as_literal().is_none()).map(|value| &value.ty);
         Ok(own
-            .filter(|own| own.is_decimal() && joint.is_sql_numeric() && values.iter().all(|value| fits(value, own)))
+            .filter(|own| {
+                own.is_decimal()
+                    && joint.is_sql_numeric()
+                    && values.iter().all(|value| fits(value, own))
+            })
             .cloned()
             .unwrap_or(joint))
     }
@@ -216,30 +289,55 @@ impl QueryBinder<'_> {
         values: &[TypedExpr],
         common_type: fn(&DataType, &DataType) -> Option<DataType>,
     ) -> std::result::Result<DataType, (DataType, DataType)> {
-        let is_loose = self.inference.reads_catalog || values.iter().any(|value| matches!(value.flavor, TypeDetail::ObjectId(_)));
+        let is_loose = self.inference.reads_catalog
+            || values.iter().any(|value| matches!(value.flavor, TypeDetail::ObjectId(_)));
         let mut found = DataType::Null;
         for value in values {
-            let as_text = (is_loose && (is_text(&found) || is_text(&value.ty))).then_some(DataType::Utf8);
+            let as_text =
+                (is_loose && (is_text(&found) || is_text(&value.ty))).then_some(DataType::Utf8);
             found = common_type(&found, &value.ty).or(as_text).ok_or((found, value.ty.clone()))?;
         }
-        Ok(values.iter().fold(found, |found, value| common_type(&found, &type_beside(value, &found)).unwrap_or(found)))
+        Ok(values.iter().fold(found, |found, value| {
+            common_type(&found, &type_beside(value, &found)).unwrap_or(found)
+        }))
     }
 
     /// Converts values to one type. They keep a flavor that all typed ones share.
-    pub(super) fn converted(&mut self, values: Vec<TypedExpr>, to: &DataType) -> Result<Vec<TypedExpr>> {
+    pub(super) fn converted(
+        &mut self,
+        values: Vec<TypedExpr>,
+        to: &DataType,
+    ) -> Result<Vec<TypedExpr>> {
         let shared = |a: TypeDetail, b: TypeDetail| match (a, b) {
-            (TypeDetail::Char(a), TypeDetail::Char(b)) => TypeDetail::Char(if a == b { a } else { 0 }),
+            (TypeDetail::Char(a), TypeDetail::Char(b)) => {
+                TypeDetail::Char(if a == b { a } else { 0 })
+            }
             (TypeDetail::ObjectId(a), TypeDetail::ObjectId(b)) if a == b => TypeDetail::ObjectId(a),
-            (TypeDetail::Scalar(a), TypeDetail::Scalar(b)) => TypeDetail::Scalar(if a == b { a } else { a.unmodified() }),
+            (TypeDetail::Scalar(a), TypeDetail::Scalar(b)) => {
+                TypeDetail::Scalar(if a == b { a } else { a.unmodified() })
+            }
             (TypeDetail::Scalar(SqlType::Varchar(_)), TypeDetail::Plain | TypeDetail::Char(_)) => {
                 TypeDetail::Scalar(SqlType::Varchar(None))
             }
-            (TypeDetail::Declared(a), TypeDetail::Declared(b)) if a.dimensions != b.dimensions => TypeDetail::Plain,
-            (TypeDetail::Declared(of), TypeDetail::Plain) | (TypeDetail::Plain, TypeDetail::Declared(of)) if of.dimensions.is_some() => {
+            (TypeDetail::Declared(a), TypeDetail::Declared(b)) if a.dimensions != b.dimensions => {
                 TypeDetail::Plain
             }
-            (TypeDetail::Declared(a), TypeDetail::Declared(b)) if a.id == b.id || b.id.is_none() => TypeDetail::Declared(a),
-            (TypeDetail::Declared(of), _) | (_, TypeDetail::Declared(of)) if of.labels.is_none() => TypeDetail::Declared(of),
+            (TypeDetail::Declared(of), TypeDetail::Plain)
+            | (TypeDetail::Plain, TypeDetail::Declared(of))
+                if of.dimensions.is_some() =>
+            {
+                TypeDetail::Plain
+            }
+            (TypeDetail::Declared(a), TypeDetail::Declared(b))
+                if a.id == b.id || b.id.is_none() =>
+            {
+                TypeDetail::Declared(a)
+            }
+            (TypeDetail::Declared(of), _) | (_, TypeDetail::Declared(of))
+                if of.labels.is_none() =>
+            {
+                TypeDetail::Declared(of)
+            }
             (TypeDetail::Vector, TypeDetail::Vector) => TypeDetail::Vector,
             _ => TypeDetail::Plain,
         };
@@ -247,34 +345,64 @@ impl QueryBinder<'_> {
             !value.is_untyped()
                 && !matches!(
                     (&value.expr, &value.flavor),
-                    (Expr::Placeholder(_), TypeDetail::Plain | TypeDetail::Scalar(SqlType::Varchar(_)))
+                    (
+                        Expr::Placeholder(_),
+                        TypeDetail::Plain | TypeDetail::Scalar(SqlType::Varchar(_))
+                    )
                 )
         });
         let whole = |value: &TypedExpr| {
-            if let TypeDetail::Row(_) = value.flavor { value.clone().into_whole().flavor } else { value.flavor.clone() }
+            if let TypeDetail::Row(_) = value.flavor {
+                value.clone().into_whole().flavor
+            } else {
+                value.flavor.clone()
+            }
         };
         let flavor = match known.map(whole).reduce(shared).unwrap_or(TypeDetail::Plain) {
             // A string of another length is neither padded nor cut.
-            TypeDetail::Char(length) if values.iter().any(|value| may_differ_in_length(value, length)) => TypeDetail::Char(0),
-            other if values.iter().any(|value| value.is_untyped() || matches!(value.expr, Expr::Placeholder(_))) => other.unmodified(),
+            TypeDetail::Char(length)
+                if values.iter().any(|value| may_differ_in_length(value, length)) =>
+            {
+                TypeDetail::Char(0)
+            }
+            other
+                if values.iter().any(|value| {
+                    value.is_untyped() || matches!(value.expr, Expr::Placeholder(_))
+                }) =>
+            {
+                other.unmodified()
+            }
             other => other,
         };
         if to.is_null() && values.iter().any(|value| value.text().is_some()) {
-            let id = |value: &TypedExpr| if let Expr::Placeholder(of) = &value.expr { Some(of.id.clone()) } else { None };
+            let id = |value: &TypedExpr| {
+                if let Expr::Placeholder(of) = &value.expr { Some(of.id.clone()) } else { None }
+            };
             self.inference.beside_text.extend(values.iter().filter_map(id));
         }
         let one = |value: TypedExpr| {
             let value = match flavor {
                 _ if to.is_null() => return self.typed(value),
-                TypeDetail::Char(_) if value.is_untyped() => self.call("rtrim", vec![value]).and_then(folded)?,
-                TypeDetail::Scalar(SqlType::Char(_)) if to.is_nested() && *leaf(to) == DataType::Utf8 => {
-                    self.convert(value, to).and_then(|array| self.call("eddy_trimmed", vec![array])).and_then(folded)?
+                TypeDetail::Char(_) if value.is_untyped() => {
+                    self.call("rtrim", vec![value]).and_then(folded)?
+                }
+                TypeDetail::Scalar(SqlType::Char(_))
+                    if to.is_nested() && *leaf(to) == DataType::Utf8 =>
+                {
+                    self.convert(value, to)
+                        .and_then(|array| self.call("eddy_trimmed", vec![array]))
+                        .and_then(folded)?
                 }
                 TypeDetail::ObjectId(kind) if value.is_untyped() => self.object_id(value, kind)?,
                 _ => value,
             };
-            let value = TypedExpr { flavor: flavor.clone(), domain: None, ..self.convert(value, to)? };
-            if matches!(value.expr, Expr::Placeholder(_)) { enums::checked(value) } else { enums::check_constant(&value).map(|()| value) }
+            let value =
+                TypedExpr { flavor: flavor.clone(), domain: None, ..self.convert(value, to)? };
+            if matches!(value.expr, Expr::Placeholder(_)) {
+                enums::checked(value)
+            } else {
+                enums::check_constant(&value).map(|()| value)
+            }
         };
         values.into_iter().map(one).collect()
     }
@@ -283,7 +411,11 @@ impl QueryBinder<'_> {
     pub fn unify(&mut self, construct: &str, values: Vec<TypedExpr>) -> Result<Vec<TypedExpr>> {
         let values = self.with_fields_unified(construct, values)?;
         let to = self.common_type(&values).map_err(|(left, right)| {
-            let message = format!("{construct} types {} and {} cannot be matched", pg_types::name(&left), pg_types::name(&right));
+            let message = format!(
+                "{construct} types {} and {} cannot be matched",
+                pg_types::name(&left),
+                pg_types::name(&right)
+            );
             Error::user(SqlState::DATATYPE_MISMATCH, message)
         })?;
         let is_real = to == DataType::Float64 && values.iter().all(|value| value.ty != to);
@@ -291,31 +423,57 @@ impl QueryBinder<'_> {
     }
 
     /// The same for CASE and COALESCE. `build` makes the expression that picks a value, which keeps its own padding.
-    pub(super) fn one_of(&mut self, construct: &str, values: Vec<TypedExpr>, build: impl FnOnce(Vec<Expr>) -> Expr) -> Result<TypedExpr> {
-        let written = values.iter().any(|value| matches!(value.flavor, TypeDetail::Char(_))).then(|| values.clone());
+    pub(super) fn one_of(
+        &mut self,
+        construct: &str,
+        values: Vec<TypedExpr>,
+        build: impl FnOnce(Vec<Expr>) -> Expr,
+    ) -> Result<TypedExpr> {
+        let written = values
+            .iter()
+            .any(|value| matches!(value.flavor, TypeDetail::Char(_)))
+            .then(|| values.clone());
         let unified = self.unify(construct, values)?;
         let (ty, flavor) = (unified[0].ty.clone(), unified[0].flavor.clone());
         let Some(written) = written.filter(|_| matches!(flavor, TypeDetail::Char(0))) else {
-            return Ok(TypedExpr { flavor, ..TypedExpr::new(build(unified.into_iter().map(|value| value.expr).collect()), ty) });
+            return Ok(TypedExpr {
+                flavor,
+                ..TypedExpr::new(build(unified.into_iter().map(|value| value.expr).collect()), ty)
+            });
         };
-        let padded = written.into_iter().map(|value| Ok(self.padded(value).and_then(|value| self.convert(value, &ty))?.expr));
+        let padded = written
+            .into_iter()
+            .map(|value| Ok(self.padded(value).and_then(|value| self.convert(value, &ty))?.expr));
         Ok(TypedExpr::new(build(padded.collect::<Result<_>>()?), ty).without_own_padding())
     }
 
     /// An untyped field of a row constructor takes its type from the other rows.
-    fn with_fields_unified(&mut self, construct: &str, mut values: Vec<TypedExpr>) -> Result<Vec<TypedExpr>> {
-        let has_open_field =
-            |value: &TypedExpr| matches!(&value.flavor, TypeDetail::Row(fields) if fields.iter().any(TypedExpr::is_untyped));
+    fn with_fields_unified(
+        &mut self,
+        construct: &str,
+        mut values: Vec<TypedExpr>,
+    ) -> Result<Vec<TypedExpr>> {
+        let has_open_field = |value: &TypedExpr| matches!(&value.flavor, TypeDetail::Row(fields) if fields.iter().any(TypedExpr::is_untyped));
         if values.len() < 2 || !values.iter().any(has_open_field) {
             return Ok(values);
         }
-        let rows = values.iter().map(|value| if value.is_untyped() { Ok(Vec::new()) } else { field_values(value) });
+        let rows = values
+            .iter()
+            .map(|value| if value.is_untyped() { Ok(Vec::new()) } else { field_values(value) });
         let Ok(mut rows) = rows.collect::<Result<Vec<_>>>() else { return Ok(values) };
         for at in 0..rows.iter().map(Vec::len).max().unwrap_or(0) {
-            let unified = self.unify(construct, rows.iter().filter_map(|row| Some(row.get(at)?.1.clone())).collect())?;
-            rows.iter_mut().filter_map(|row| row.get_mut(at)).zip(unified).for_each(|((_, field), value)| *field = value);
+            let unified = self.unify(
+                construct,
+                rows.iter().filter_map(|row| Some(row.get(at)?.1.clone())).collect(),
+            )?;
+            rows.iter_mut()
+                .filter_map(|row| row.get_mut(at))
+                .zip(unified)
+                .for_each(|((_, field), value)| *field = value);
         }
-        for (value, fields) in values.iter_mut().zip(rows).filter(|(value, _)| has_open_field(value)) {
+        for (value, fields) in
+            values.iter_mut().zip(rows).filter(|(value, _)| has_open_field(value))
+        {
             *value = self.row(fields)?;
         }
         Ok(values)
@@ -325,10 +483,16 @@ impl QueryBinder<'_> {
     pub fn assign(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
         if !is_assignable(&value.ty, &column.data_type, value.expr.as_literal().is_some()) {
             let (to, from) = (pg_types::name(&column.data_type), pg_types::name(&value.ty));
-            let message = format!("column \"{}\" is of type {to} but expression is of type {from}", column.name);
-            return Err(Error::user(SqlState::DATATYPE_MISMATCH, message).with_hint("You will need to rewrite or cast the expression."));
+            let message = format!(
+                "column \"{}\" is of type {to} but expression is of type {from}",
+                column.name
+            );
+            return Err(Error::user(SqlState::DATATYPE_MISMATCH, message)
+                .with_hint("You will need to rewrite or cast the expression."));
         }
-        let value = self.in_interval_fields(value, column).and_then(|value| self.convert(value, &column.data_type))?;
+        let value = self
+            .in_interval_fields(value, column)
+            .and_then(|value| self.convert(value, &column.data_type))?;
         let value = self.fitted_number(value, column)?;
         if column.declared.is_some() {
             enums::check_constant(&value.clone().declared_as(column.declared.clone()))?;
@@ -339,22 +503,42 @@ impl QueryBinder<'_> {
     /// An explicit cast. That of an array constructor applies to each element.
     pub(super) fn cast_of(&mut self, expr: &ast::Expr, to: &ast::DataType) -> Result<TypedExpr> {
         let value = match (expr, to) {
-            (ast::Expr::Array(array), ast::DataType::Array(ArrayElemTypeDef::SquareBracket(element, _))) if !array.elem.is_empty() => {
-                let is_deeper = |item: &ast::Expr| matches!(item, ast::Expr::Array(_)) && !matches!(**element, ast::DataType::Array(_));
-                let elements = array.elem.iter().map(|item| self.cast_of(item, if is_deeper(item) { to } else { element }));
+            (
+                ast::Expr::Array(array),
+                ast::DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)),
+            ) if !array.elem.is_empty() => {
+                let is_deeper = |item: &ast::Expr| {
+                    matches!(item, ast::Expr::Array(_))
+                        && !matches!(**element, ast::DataType::Array(_))
+                };
+                let elements = array
+                    .elem
+                    .iter()
+                    .map(|item| self.cast_of(item, if is_deeper(item) { to } else { element }));
                 return elements.collect::<Result<_>>().and_then(|elements| self.array(elements));
             }
-            (ast::Expr::Value(value), ast::DataType::Array(ArrayElemTypeDef::SquareBracket(element, _))) if is_object_id(element) => {
+            (
+                ast::Expr::Value(value),
+                ast::DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)),
+            ) if is_object_id(element) => {
                 let value = self.literal(&value.value)?;
-                let names = parse_column(&DataType::new_list(DataType::Utf8, true), &[value.text()])?.as_list::<i32>().value(0);
+                let names =
+                    parse_column(&DataType::new_list(DataType::Utf8, true), &[value.text()])?
+                        .as_list::<i32>()
+                        .value(0);
                 if !names.is_empty() {
-                    let ids =
-                        names.as_string::<i32>().iter().map(|name| self.cast(TypedExpr::untyped(name), element)).collect::<Result<_>>()?;
+                    let ids = names
+                        .as_string::<i32>()
+                        .iter()
+                        .map(|name| self.cast(TypedExpr::untyped(name), element))
+                        .collect::<Result<_>>()?;
                     return self.array(ids);
                 }
                 value
             }
-            (ast::Expr::Value(value), _) => match bits(&value.value).and_then(|digits| i64::from_str_radix(&digits, 2).ok()) {
+            (ast::Expr::Value(value), _) => match bits(&value.value)
+                .and_then(|digits| i64::from_str_radix(&digits, 2).ok())
+            {
                 Some(number) if types::arrow_type(to)?.is_integer() => TypedExpr::literal(number),
                 _ => self.expr(expr)?,
             },
@@ -364,14 +548,17 @@ impl QueryBinder<'_> {
     }
 
     pub fn cast(&mut self, value: TypedExpr, to: &ast::DataType) -> Result<TypedExpr> {
-        let is_text = matches!(&value.expr, Expr::Placeholder(of) if self.inference.beside_text.contains(&of.id)) && value.is_untyped();
+        let is_text = matches!(&value.expr, Expr::Placeholder(of) if self.inference.beside_text.contains(&of.id))
+            && value.is_untyped();
         let value = if is_text { self.convert(value, &DataType::Utf8)? } else { value };
         let value = self.cast_to_storage(TypedExpr { domain: None, ..value }, to)?;
         let is_lost = |written: &SqlType| {
             (self.binder.context.catalog.codec >= eddyline_protocol::codec::DOMAINS
                 || !matches!(written.element(), SqlType::QualifiedInterval(..)))
                 && matches!(value.flavor, TypeDetail::Plain)
-                && written.storage().is_ok_and(|stored| SqlType::of(&stored) != *written || leaf(&stored).is_decimal())
+                && written.storage().is_ok_and(|stored| {
+                    SqlType::of(&stored) != *written || leaf(&stored).is_decimal()
+                })
         };
         let lost = types::builtin_type(to).ok().filter(is_lost);
         Ok(value.with_detail(lost.map(|written| TypeDetail::Scalar(written.element().clone()))))
@@ -383,48 +570,103 @@ impl QueryBinder<'_> {
         } else {
             value
         };
-        let custom = if let ast::DataType::Custom(name, _) = to { path(name)?.pop().unwrap_or_default() } else { String::new() };
-        let is_function = value.expr.try_as_col().is_some_and(|column| FUNCTION_COLUMNS.contains(&column.name.as_str()));
+        let custom = if let ast::DataType::Custom(name, _) = to {
+            path(name)?.pop().unwrap_or_default()
+        } else {
+            String::new()
+        };
+        let is_function = value
+            .expr
+            .try_as_col()
+            .is_some_and(|column| FUNCTION_COLUMNS.contains(&column.name.as_str()));
         let precision = match (to, custom.as_str()) {
-            (ast::DataType::Regclass, _) | (_, "regclass") => return self.object_id(value, "regclass"),
+            (ast::DataType::Regclass, _) | (_, "regclass") => {
+                return self.object_id(value, "regclass");
+            }
             (_, "regtype") => return self.object_id(value, "regtype"),
             (_, "regnamespace") => return self.object_id(value, "regnamespace"),
-            (_, "regproc" | "regprocedure") => return if value.is_untyped() { self.call("to_regproc", vec![value]) } else { Ok(value) },
-            (_, "oid") if is_function && self.inference.reads_catalog => return Ok(TypedExpr::literal(0u32)),
-            (_, "regconfig") => return self.text_search_config(value),
-            (_, "jsonpath") => return value.text().map_or(Ok(()), check_path).and_then(|()| self.convert(value, &DataType::Utf8)),
-            (ast::DataType::Interval { fields, precision }, _) => {
-                return self.interval_with(value, &fields.map(|fields| fields.to_string()).unwrap_or_default(), *precision);
+            (_, "regproc" | "regprocedure") => {
+                return if value.is_untyped() {
+                    self.call("to_regproc", vec![value])
+                } else {
+                    Ok(value)
+                };
             }
-            (ast::DataType::Timestamp(precision, _) | ast::DataType::Time(precision, _), _) => *precision,
+            (_, "oid") if is_function && self.inference.reads_catalog => {
+                return Ok(TypedExpr::literal(0u32));
+            }
+            (_, "regconfig") => return self.text_search_config(value),
+            (_, "jsonpath") => {
+                return value
+                    .text()
+                    .map_or(Ok(()), check_path)
+                    .and_then(|()| self.convert(value, &DataType::Utf8));
+            }
+            (ast::DataType::Interval { fields, precision }, _) => {
+                return self.interval_with(
+                    value,
+                    &fields.map(|fields| fields.to_string()).unwrap_or_default(),
+                    *precision,
+                );
+            }
+            (ast::DataType::Timestamp(precision, _) | ast::DataType::Time(precision, _), _) => {
+                *precision
+            }
             _ => None,
         };
         let column = self.binder.declared_type("", to)?;
         let Some(domain) = column.domain.clone() else {
-            return self.cast_to_column(value, column, precision).and_then(|value| checked_fields(&value));
+            return self
+                .cast_to_column(value, column, precision)
+                .and_then(|value| checked_fields(&value));
         };
-        let (flavor, precision) =
-            (TypeDetail::of(&column), column.declared.as_ref().and_then(|of| of.precision).filter(|_| !column.data_type.is_nested()));
+        let (flavor, precision) = (
+            TypeDetail::of(&column),
+            column
+                .declared
+                .as_ref()
+                .and_then(|of| of.precision)
+                .filter(|_| !column.data_type.is_nested()),
+        );
         let value = self.cast_to_column(value, column, precision.map(u64::from))?;
         in_domain(checked_fields(&TypedExpr { flavor, ..value })?, domain)
     }
 
-    fn cast_to_column(&mut self, value: TypedExpr, column: ColumnDef, precision: Option<u64>) -> Result<TypedExpr> {
+    fn cast_to_column(
+        &mut self,
+        value: TypedExpr,
+        column: ColumnDef,
+        precision: Option<u64>,
+    ) -> Result<TypedExpr> {
         if column.sql_type() == SqlType::Char(None) {
-            return self.padded(value).and_then(|value| self.convert(value, &DataType::Utf8)).map(TypedExpr::without_own_padding);
+            return self
+                .padded(value)
+                .and_then(|value| self.convert(value, &DataType::Utf8))
+                .map(TypedExpr::without_own_padding);
         }
         let value = self.in_interval_fields(value, &column)?;
         let target = with_dimensions_of(&value, column.data_type.clone());
-        let mut value = self.convert(value, &target).and_then(|value| self.fitted_number(value, &column))?;
+        let mut value =
+            self.convert(value, &target).and_then(|value| self.fitted_number(value, &column))?;
         if let Some(length) = column.dimensions() {
-            value = self.call(eddyline_expr::functions::VECTOR_OF, vec![value, TypedExpr::literal(i32::from(length))]).and_then(folded)?;
+            value = self
+                .call(
+                    eddyline_expr::functions::VECTOR_OF,
+                    vec![value, TypedExpr::literal(i32::from(length))],
+                )
+                .and_then(folded)?;
         }
         let TypedExpr { expr, ty, .. } = self.fitted_time_elements(value, &column)?;
-        let value = enums::checked(TypedExpr::new(expr, ty).declared_as(column.declared.filter(|declared| declared.precision.is_none())))?;
+        let value = enums::checked(
+            TypedExpr::new(expr, ty)
+                .declared_as(column.declared.filter(|declared| declared.precision.is_none())),
+        )?;
         // A cast truncates text; only assignment refuses what is too long.
         let Some(length) = column.length else { return self.with_precision(value, precision) };
-        let cut =
-            self.call(if value.ty.is_nested() { "eddy_truncated" } else { "left" }, vec![value, TypedExpr::literal(length.chars as i32)])?;
+        let cut = self.call(
+            if value.ty.is_nested() { "eddy_truncated" } else { "left" },
+            vec![value, TypedExpr::literal(length.chars as i32)],
+        )?;
         folded(if length.blanks_ignored {
             TypedExpr { flavor: TypeDetail::Char(length.chars), ..self.call("rtrim", vec![cut])? }
         } else {
@@ -433,7 +675,11 @@ impl QueryBinder<'_> {
     }
 
     /// Applies the qualifier of an interval column, which also gives a bare number its unit.
-    pub fn in_interval_fields(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
+    pub fn in_interval_fields(
+        &mut self,
+        value: TypedExpr,
+        column: &ColumnDef,
+    ) -> Result<TypedExpr> {
         match column.interval_fields().filter(|_| !column.data_type.is_nested()) {
             Some(fields) => self.interval_with(value, fields.name(), None),
             None => Ok(value),
@@ -441,15 +687,24 @@ impl QueryBinder<'_> {
     }
 
     /// Applies the interval fields and the precision of an array's element type.
-    fn fitted_time_elements(&mut self, mut value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
-        if value.element_type().is_none() || self.binder.context.catalog.codec < eddyline_protocol::codec::FUNCTION_REVISIONS {
+    fn fitted_time_elements(
+        &mut self,
+        mut value: TypedExpr,
+        column: &ColumnDef,
+    ) -> Result<TypedExpr> {
+        if value.element_type().is_none()
+            || self.binder.context.catalog.codec < eddyline_protocol::codec::FUNCTION_REVISIONS
+        {
             return Ok(value);
         }
         if let Some(fields) = column.interval_fields().filter(|fields| !fields.name().is_empty()) {
-            value = self.call("eddy_truncated_intervals", vec![value, TypedExpr::literal(fields.name())])?;
+            value = self
+                .call("eddy_truncated_intervals", vec![value, TypedExpr::literal(fields.name())])?;
         }
         match column.declared.as_ref().and_then(|declared| declared.precision) {
-            Some(digits) => self.call("eddy_rounded_times", vec![value, TypedExpr::literal(i32::from(digits))]),
+            Some(digits) => {
+                self.call("eddy_rounded_times", vec![value, TypedExpr::literal(i32::from(digits))])
+            }
             None => Ok(value),
         }
     }
@@ -457,13 +712,26 @@ impl QueryBinder<'_> {
     /// Applies a precision and scale that the Arrow type does not enforce.
     fn fitted_number(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
         let Some((precision, scale)) = column.numeric_modifier() else { return Ok(value) };
-        self.call("eddy_numeric_fit", vec![value, TypedExpr::literal(i32::from(precision)), TypedExpr::literal(i32::from(scale))])
-            .and_then(folded)
+        self.call(
+            "eddy_numeric_fit",
+            vec![
+                value,
+                TypedExpr::literal(i32::from(precision)),
+                TypedExpr::literal(i32::from(scale)),
+            ],
+        )
+        .and_then(folded)
     }
 
-    pub(super) fn with_precision(&mut self, value: TypedExpr, digits: Option<u64>) -> Result<TypedExpr> {
+    pub(super) fn with_precision(
+        &mut self,
+        value: TypedExpr,
+        digits: Option<u64>,
+    ) -> Result<TypedExpr> {
         match digits {
-            Some(digits @ ..6) => self.call("eddy_round_time", vec![value, TypedExpr::literal(digits as i32)]),
+            Some(digits @ ..6) => {
+                self.call("eddy_round_time", vec![value, TypedExpr::literal(digits as i32)])
+            }
             _ => Ok(value),
         }
     }
@@ -471,7 +739,9 @@ impl QueryBinder<'_> {
     pub(super) fn object_id(&mut self, value: TypedExpr, kind: &'static str) -> Result<TypedExpr> {
         let number = match kind {
             _ if value.ty.is_integer() => value,
-            _ if value.text().is_some_and(|text| text.parse::<i32>().is_ok()) => self.convert(value, &DataType::Int32)?,
+            _ if value.text().is_some_and(|text| text.parse::<i32>().is_ok()) => {
+                self.convert(value, &DataType::Int32)?
+            }
             "regclass" => self.call("eddy_to_regclass", vec![value])?,
             _ => self.call(&format!("to_{kind}"), vec![value])?,
         };
@@ -489,7 +759,8 @@ pub(super) fn with_dimensions_of(value: &TypedExpr, mut to: DataType) -> DataTyp
     if [&to, &value.ty].iter().any(|ty| pg_types::name(ty).starts_with("map(")) {
         return to;
     }
-    let braces = |text: &str| text.chars().filter(|c| !c.is_whitespace()).take_while(|c| *c == '{').count();
+    let braces =
+        |text: &str| text.chars().filter(|c| !c.is_whitespace()).take_while(|c| *c == '{').count();
     let wanted = value.text().map_or(dimensions(&value.ty), braces).min(MAX_DIMENSIONS);
     while (1..wanted).contains(&dimensions(&to)) {
         to = DataType::new_list(to, true);

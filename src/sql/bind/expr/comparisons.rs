@@ -53,53 +53,92 @@ fn or_equal(op: Operator) -> Option<Operator> {
 
 /// Whether a value's trailing spaces are insignificant beside `char(n)`. Those of `text` count.
 fn is_compared_as_char(value: &TypedExpr) -> bool {
-    value.is_untyped() || matches!(value.flavor, TypeDetail::Scalar(SqlType::Varchar(_) | SqlType::Char(_)))
+    value.is_untyped()
+        || matches!(value.flavor, TypeDetail::Scalar(SqlType::Varchar(_) | SqlType::Char(_)))
 }
 
 impl QueryBinder<'_> {
     /// Values in one type, as the keys by which they compare.
-    pub(super) fn comparable(&mut self, symbol: &str, mut values: Vec<TypedExpr>) -> Result<Vec<Expr>> {
+    pub(super) fn comparable(
+        &mut self,
+        symbol: &str,
+        mut values: Vec<TypedExpr>,
+    ) -> Result<Vec<Expr>> {
         if values.iter().any(|value| matches!(value.flavor, TypeDetail::Char(_))) {
-            for value in values.iter_mut().filter(|value| is_text(&value.ty) && is_compared_as_char(value)) {
-                *value =
-                    TypedExpr { flavor: TypeDetail::Char(0), ..self.call("rtrim", vec![value.clone()]).and_then(super::coercion::folded)? };
+            for value in
+                values.iter_mut().filter(|value| is_text(&value.ty) && is_compared_as_char(value))
+            {
+                *value = TypedExpr {
+                    flavor: TypeDetail::Char(0),
+                    ..self.call("rtrim", vec![value.clone()]).and_then(super::coercion::folded)?
+                };
             }
         }
         // Unlike in PostgreSQL, a text constant is read as a value of the other type.
         let loosened = || {
-            values.iter().map(|value| value.text().map_or_else(|| value.clone(), |text| TypedExpr::untyped(Some(text)))).collect::<Vec<_>>()
+            values
+                .iter()
+                .map(|value| {
+                    value
+                        .text()
+                        .map_or_else(|| value.clone(), |text| TypedExpr::untyped(Some(text)))
+                })
+                .collect::<Vec<_>>()
         };
         let to = self
             .comparison_type(&values)
             .or_else(|_| self.comparison_type(&loosened()))
             .map_err(|(left, right)| no_operator(&left, symbol, &right))?;
         let declared = values.iter().find_map(TypedExpr::declared).filter(|_| is_ordering(symbol));
-        let key =
-            |value: TypedExpr| if declared.is_some() { order_key(value.declared_as(declared.clone())) } else { Ok(equality_key(value)) };
+        let key = |value: TypedExpr| {
+            if declared.is_some() {
+                order_key(value.declared_as(declared.clone()))
+            } else {
+                Ok(equality_key(value))
+            }
+        };
         self.converted(values, &to)?.into_iter().map(key).collect()
     }
 
-    pub(super) fn compare(&mut self, op: Operator, left: TypedExpr, right: TypedExpr) -> Result<Expr> {
+    pub(super) fn compare(
+        &mut self,
+        op: Operator,
+        left: TypedExpr,
+        right: TypedExpr,
+    ) -> Result<Expr> {
         if let (TypeDetail::Row(left), TypeDetail::Row(right)) = (&left.flavor, &right.flavor) {
             return self.compare_rows(op, left, right);
         }
-        let column = (left.ty.is_decimal() && left.expr.try_as_col().is_some()).then(|| left.clone());
+        let column =
+            (left.ty.is_decimal() && left.expr.try_as_col().is_some()).then(|| left.clone());
         let mut sides = self.comparable(&op.to_string(), vec![left, right])?;
         let (right, left) = (sides.remove(1), sides.remove(0));
         // A parameter keeps all its digits, so the column is cast. An implied condition on the bare column gives a key range.
-        let range = column.zip(or_equal(op)).filter(|_| matches!(without_canonical(&right), Expr::Placeholder(_))).map(|(column, op)| {
-            let rounded = casts::or_null(right.clone(), &column.ty).map_err(from_datafusion)?;
-            Ok::<_, Error>(binary_expr(column.expr, op, rounded.clone()).or(rounded.is_null()))
-        });
+        let range = column
+            .zip(or_equal(op))
+            .filter(|_| matches!(without_canonical(&right), Expr::Placeholder(_)))
+            .map(|(column, op)| {
+                let rounded = casts::or_null(right.clone(), &column.ty).map_err(from_datafusion)?;
+                Ok::<_, Error>(binary_expr(column.expr, op, rounded.clone()).or(rounded.is_null()))
+            });
         Ok(range.transpose()?.into_iter().fold(binary_expr(left, op, right), Expr::and))
     }
 
     /// Row constructors compare field by field, and NULL in a deciding field gives NULL.
-    fn compare_rows(&mut self, op: Operator, left: &[TypedExpr], right: &[TypedExpr]) -> Result<Expr> {
+    fn compare_rows(
+        &mut self,
+        op: Operator,
+        left: &[TypedExpr],
+        right: &[TypedExpr],
+    ) -> Result<Expr> {
         if left.len() != right.len() {
-            return Err(Error::user(SqlState::SYNTAX_ERROR, "unequal number of entries in row expressions"));
+            return Err(Error::user(
+                SqlState::SYNTAX_ERROR,
+                "unequal number of entries in row expressions",
+            ));
         }
-        let mut field = |op: Operator, at: usize| self.compare(op, left[at].clone(), right[at].clone());
+        let mut field =
+            |op: Operator, at: usize| self.compare(op, left[at].clone(), right[at].clone());
         let Some(weak) = or_equal(op).filter(|weak| *weak != Operator::Eq && left.len() > 1) else {
             let is_all = matches!(op, Operator::Eq | Operator::IsNotDistinctFrom);
             let terms = (0..left.len()).map(|at| field(op, at)).collect::<Result<_>>()?;
@@ -117,20 +156,38 @@ impl QueryBinder<'_> {
     /// A row is null if all its fields are, and not null if none is.
     pub(super) fn null_test(&mut self, operand: &Sql, test: fn(Expr) -> Expr) -> Result<TypedExpr> {
         let value = self.expr(operand)?;
-        let values = if is_composite(&value.ty) { self.fields(value)? } else { vec![(String::new(), value)] };
-        let terms = values.into_iter().map(|(_, value)| Ok(test(self.typed(value)?.expr))).collect::<Result<_>>()?;
+        let values = if is_composite(&value.ty) {
+            self.fields(value)?
+        } else {
+            vec![(String::new(), value)]
+        };
+        let terms = values
+            .into_iter()
+            .map(|(_, value)| Ok(test(self.typed(value)?.expr)))
+            .collect::<Result<_>>()?;
         Ok(TypedExpr::boolean(combined(Operator::And, terms)))
     }
 
-    pub(super) fn in_list(&mut self, value: &Sql, list: &[Sql], negated: bool) -> Result<TypedExpr> {
+    pub(super) fn in_list(
+        &mut self,
+        value: &Sql,
+        list: &[Sql],
+        negated: bool,
+    ) -> Result<TypedExpr> {
         let mut values = self.exprs([value].into_iter().chain(list))?;
         if let TypeDetail::Row(_) = values[0].flavor {
             let row = values.remove(0);
-            let terms = values.into_iter().map(|other| self.compare(Operator::Eq, row.clone(), other)).collect::<Result<_>>()?;
+            let terms = values
+                .into_iter()
+                .map(|other| self.compare(Operator::Eq, row.clone(), other))
+                .collect::<Result<_>>()?;
             return Ok(TypedExpr::boolean(combined(Operator::Or, terms)).negated_if(negated));
         }
         // The items of a list take a common type with the value, and that of `real` and a decimal is `real`.
-        if values.len() > 2 && values[0].ty == DataType::Float32 && values.iter().all(|value| value.ty.is_number() || value.is_untyped()) {
+        if values.len() > 2
+            && values[0].ty == DataType::Float32
+            && values.iter().all(|value| value.ty.is_number() || value.is_untyped())
+        {
             values = self.unify("IN", values)?;
         }
         let mut keys = self.comparable("=", values)?;
@@ -139,7 +196,9 @@ impl QueryBinder<'_> {
 
     pub(super) fn between(&mut self, value: &Sql, low: &Sql, high: &Sql) -> Result<TypedExpr> {
         let (low, is_symmetric) = match low {
-            Sql::Prefixed { prefix, value } if prefix.value.ends_with("SYMMETRIC") => (value.as_ref(), prefix.value == "SYMMETRIC"),
+            Sql::Prefixed { prefix, value } if prefix.value.ends_with("SYMMETRIC") => {
+                (value.as_ref(), prefix.value == "SYMMETRIC")
+            }
             low => (low, false),
         };
         let (value, low, high) = (self.expr(value)?, self.expr(low)?, self.expr(high)?);
@@ -147,11 +206,21 @@ impl QueryBinder<'_> {
             let above = self.compare(Operator::GtEq, value.clone(), low.clone())?;
             Ok::<_, Error>(above.and(self.compare(Operator::LtEq, value.clone(), high.clone())?))
         };
-        Ok(TypedExpr::boolean(if is_symmetric { within(&low, &high)?.or(within(&high, &low)?) } else { within(&low, &high)? }))
+        Ok(TypedExpr::boolean(if is_symmetric {
+            within(&low, &high)?.or(within(&high, &low)?)
+        } else {
+            within(&low, &high)?
+        }))
     }
 
     /// `left symbol ANY (right)`, or ALL.
-    pub(super) fn quantified(&mut self, left: &Sql, symbol: &str, right: &Sql, all: bool) -> Result<TypedExpr> {
+    pub(super) fn quantified(
+        &mut self,
+        left: &Sql,
+        symbol: &str,
+        right: &Sql,
+        all: bool,
+    ) -> Result<TypedExpr> {
         let mut left = self.expr(left)?;
         if let Sql::Subquery(query) = right {
             return self.quantified_subquery(left, symbol, query, all);
@@ -164,35 +233,57 @@ impl QueryBinder<'_> {
         {
             left = TypedExpr { flavor: TypeDetail::Char(0), ..self.call("rtrim", vec![left])? };
         }
-        let is_trimmed = matches!(left.flavor, TypeDetail::Char(_)) && is_compared_as_char(&array) && comparison(symbol).is_some();
+        let is_trimmed = matches!(left.flavor, TypeDetail::Char(_))
+            && is_compared_as_char(&array)
+            && comparison(symbol).is_some();
         if array.is_untyped() {
             let element = if left.ty.is_decimal() { NUMERIC } else { self.typed(left.clone())?.ty };
             let to = super::coercion::with_dimensions_of(&array, DataType::new_list(element, true));
             array = self.convert(array, &to)?;
         }
         if is_trimmed && array.element_type().is_some() {
-            array = self.flattened(array).and_then(|array| self.call("eddy_trimmed", vec![array])).and_then(super::coercion::folded)?;
+            array = self
+                .flattened(array)
+                .and_then(|array| self.call("eddy_trimmed", vec![array]))
+                .and_then(super::coercion::folded)?;
         }
         self.quantified_array(left, symbol, array, all)
     }
 
-    pub fn quantified_array(&mut self, left: TypedExpr, symbol: &str, array: TypedExpr, all: bool) -> Result<TypedExpr> {
+    pub fn quantified_array(
+        &mut self,
+        left: TypedExpr,
+        symbol: &str,
+        array: TypedExpr,
+        all: bool,
+    ) -> Result<TypedExpr> {
         let array = if left.element_type().is_some() { array } else { self.flattened(array)? };
-        let not_an_array = || Error::user(SqlState::WRONG_OBJECT_TYPE, "op ANY/ALL (array) requires array on right side");
+        let not_an_array = || {
+            Error::user(
+                SqlState::WRONG_OBJECT_TYPE,
+                "op ANY/ALL (array) requires array on right side",
+            )
+        };
         let element = array.element_type().ok_or_else(not_an_array)?;
         // An element is no constant, which could take the precision of the other side.
-        let pair = [left.clone(), TypedExpr::new(datafusion::logical_expr::ident("element"), element.clone())];
-        let to = self
-            .comparison_type(&pair)
-            .ok()
-            .filter(|to| is_text(to) || eddyline_types::network::is_network(to) || comparison(symbol).is_some());
+        let pair = [
+            left.clone(),
+            TypedExpr::new(datafusion::logical_expr::ident("element"), element.clone()),
+        ];
+        let to = self.comparison_type(&pair).ok().filter(|to| {
+            is_text(to) || eddyline_types::network::is_network(to) || comparison(symbol).is_some()
+        });
         let to = to.ok_or_else(|| no_operator(&left.ty, symbol, element))?;
         let declared = left.declared().or(array.declared());
         let mut operand = |value: TypedExpr, to: &DataType| {
             let value = self.convert(value, to)?.declared_as(declared.clone());
             if is_ordering(symbol) { enums::ranked(value) } else { Ok(value) }
         };
-        let args = vec![operand(left, &to)?, TypedExpr::literal(symbol), operand(array, &DataType::new_list(to, true))?];
+        let args = vec![
+            operand(left, &to)?,
+            TypedExpr::literal(symbol),
+            operand(array, &DataType::new_list(to, true))?,
+        ];
         Ok(TypedExpr::boolean(super::value::internal(
             if all { "eddy_all" } else { "eddy_any" },
             args.into_iter().map(|arg| arg.expr).collect(),

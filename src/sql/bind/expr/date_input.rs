@@ -22,7 +22,11 @@ fn has_dates(of: &DataType) -> bool {
 
 impl Binder<'_> {
     pub(crate) fn date_style(&self) -> DateStyle {
-        self.context.settings.get("datestyle").map(|setting| DateStyle::of(setting)).unwrap_or_default()
+        self.context
+            .settings
+            .get("datestyle")
+            .map(|setting| DateStyle::of(setting))
+            .unwrap_or_default()
     }
 
     fn stores_its_text(&self) -> bool {
@@ -35,25 +39,44 @@ impl Binder<'_> {
 
 impl QueryBinder<'_> {
     /// `None` if the ordinary cast applies.
-    pub(super) fn cast_in_date_style(&self, value: &TypedExpr, to: &DataType) -> Result<Option<TypedExpr>> {
+    pub(super) fn cast_in_date_style(
+        &self,
+        value: &TypedExpr,
+        to: &DataType,
+    ) -> Result<Option<TypedExpr>> {
         let binder = self.binder;
-        if !is_text(leaf(&value.ty)) || !has_dates(to) || binder.viewing.is_some() || binder.date_style().order == DateOrder::Mdy {
+        if !is_text(leaf(&value.ty))
+            || !has_dates(to)
+            || binder.viewing.is_some()
+            || binder.date_style().order == DateOrder::Mdy
+        {
             return Ok(None);
         }
         let style = binder.date_style();
-        if let Some(text) = value.text().filter(|text| binder.stores_its_text() && binder.parsed.text.contains(text)) {
-            let [own, stored] = [style.order, DateOrder::Mdy].map(|order| order.scope(|| parse_column(to, &[Some(text)])).ok());
-            let message = format!("\"{text}\" depends on DateStyle, and cannot be part of a definition");
+        if let Some(text) = value
+            .text()
+            .filter(|text| binder.stores_its_text() && binder.parsed.text.contains(text))
+        {
+            let [own, stored] = [style.order, DateOrder::Mdy]
+                .map(|order| order.scope(|| parse_column(to, &[Some(text)])).ok());
+            let message =
+                format!("\"{text}\" depends on DateStyle, and cannot be part of a definition");
             return if own == stored {
                 Ok(None)
             } else {
-                Err(Error::user(SqlState::INVALID_DATETIME, message).with_hint("Write the year first, as in 2024-12-31."))
+                Err(Error::user(SqlState::INVALID_DATETIME, message)
+                    .with_hint("Write the year first, as in 2024-12-31."))
             };
         }
         if binder.for_view || self.inference.is_of_column {
             return Ok(None);
         }
-        let args = vec![null(to)?, value.expr.clone(), lit(style.to_string()), lit(binder.zone.as_deref().unwrap_or("UTC"))];
+        let args = vec![
+            null(to)?,
+            value.expr.clone(),
+            lit(style.to_string()),
+            lit(binder.zone.as_deref().unwrap_or("UTC")),
+        ];
         folded(TypedExpr::new(internal("eddy_cast_in_style", args), to.clone())).map(Some)
     }
 }

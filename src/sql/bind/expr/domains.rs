@@ -22,13 +22,21 @@ pub(super) fn in_domain(mut value: TypedExpr, domain: Arc<DomainType>) -> Result
 
 /// A value whose fields are checked against their domains, if it has any.
 pub(super) fn checked_fields(value: &TypedExpr) -> Result<TypedExpr> {
-    let Some(declared) = value.declared().filter(|of| of.fields.iter().any(ColumnDef::has_domain_constraints)) else {
+    let Some(declared) =
+        value.declared().filter(|of| of.fields.iter().any(ColumnDef::has_domain_constraints))
+    else {
         return Ok(value.clone());
     };
-    refuse(&[(!is_composite(&value.ty), "a cast to an array of rows, or to a map, that contains a domain")])?;
+    refuse(&[(
+        !is_composite(&value.ty),
+        "a cast to an array of rows, or to a map, that contains a domain",
+    )])?;
     let check = |((name, field), of): ((String, TypedExpr), &ColumnDef)| {
         Ok((name, of.domain.iter().cloned().try_fold(checked_fields(&field)?, in_domain)?))
     };
-    let row = row_of(field_values(value)?.into_iter().zip(&declared.fields).map(check).collect::<Result<_>>()?)?;
-    TypedExpr { expr: when(value.expr.clone().is_not_null(), row.expr, None), ..value.clone() }.within_limits()
+    let row = row_of(
+        field_values(value)?.into_iter().zip(&declared.fields).map(check).collect::<Result<_>>()?,
+    )?;
+    TypedExpr { expr: when(value.expr.clone().is_not_null(), row.expr, None), ..value.clone() }
+        .within_limits()
 }

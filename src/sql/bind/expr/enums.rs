@@ -20,16 +20,32 @@ impl TypedExpr {
 }
 
 fn all_labels(of: &DeclaredType) -> TypedExpr {
-    let labels: Vec<ScalarValue> = of.labels.iter().flatten().map(|label| label.as_str().into()).collect();
+    let labels: Vec<ScalarValue> =
+        of.labels.iter().flatten().map(|label| label.as_str().into()).collect();
     TypedExpr::literal(ScalarValue::List(ScalarValue::new_list_nullable(&labels, &DataType::Utf8)))
 }
 
-fn converted(function: &str, value: TypedExpr, of: &DeclaredType, element: DataType) -> Result<TypedExpr> {
+fn converted(
+    function: &str,
+    value: TypedExpr,
+    of: &DeclaredType,
+    element: DataType,
+) -> Result<TypedExpr> {
     fn with_elements(ty: &DataType, element: DataType) -> DataType {
-        if let DataType::List(inner) = ty { DataType::new_list(with_elements(inner.data_type(), element), true) } else { element }
+        if let DataType::List(inner) = ty {
+            DataType::new_list(with_elements(inner.data_type(), element), true)
+        } else {
+            element
+        }
     }
     let (ty, id) = (with_elements(&value.ty, element), of.id.map_or(0, |id| i64::from(id.0)));
-    Ok(TypedExpr::new(internal(function, vec![null(&ty)?, value.expr, all_labels(of).expr, lit(&of.name), lit(id)]), ty))
+    Ok(TypedExpr::new(
+        internal(
+            function,
+            vec![null(&ty)?, value.expr, all_labels(of).expr, lit(&of.name), lit(id)],
+        ),
+        ty,
+    ))
 }
 
 /// The enum type whose labels a call holds.
@@ -44,12 +60,16 @@ pub(crate) fn ranked_type(expr: &Expr) -> Option<ObjectId> {
 
 /// A value with ranks for its labels.
 pub(super) fn ranked(value: TypedExpr) -> Result<TypedExpr> {
-    let Some(of) = value.declared().filter(|declared| declared.has_enum()) else { return Ok(value) };
+    let Some(of) = value.declared().filter(|declared| declared.has_enum()) else {
+        return Ok(value);
+    };
     if of.labels.is_some() {
         return converted(RANK, value, &of, DataType::Int32);
     }
     refuse(&[(value.element_type().is_some(), "ordering arrays of rows that contain an enum")])?;
-    let fields = field_values(&value.clone().into_whole())?.into_iter().map(|(name, field)| Ok((name, ranked(field)?)));
+    let fields = field_values(&value.clone().into_whole())?
+        .into_iter()
+        .map(|(name, field)| Ok((name, ranked(field)?)));
     let row = row_of(fields.collect::<Result<_>>()?)?;
     Ok(TypedExpr::new(when(value.expr.is_not_null(), row.expr, None), row.ty))
 }
@@ -82,23 +102,45 @@ pub(super) fn checked(value: TypedExpr) -> Result<TypedExpr> {
 
 impl QueryBinder<'_> {
     /// The functions that take enum values.
-    pub(super) fn enum_function(&mut self, name: &str, args: &[TypedExpr]) -> Result<Option<TypedExpr>> {
+    pub(super) fn enum_function(
+        &mut self,
+        name: &str,
+        args: &[TypedExpr],
+    ) -> Result<Option<TypedExpr>> {
         let Some(of) = args.iter().find_map(TypedExpr::enum_type) else { return Ok(None) };
         let last = of.labels.as_ref().map_or(0, Vec::len) as i32 - 1;
         let mut ranks = || {
             let values = self.unify(name, args.to_vec())?;
-            values.into_iter().map(|value| ranked(value.declared_as(Some(of.clone())))).collect::<Result<Vec<_>>>()
+            values
+                .into_iter()
+                .map(|value| ranked(value.declared_as(Some(of.clone()))))
+                .collect::<Result<Vec<_>>>()
         };
         let (function, args) = match (name, args.len()) {
             ("greatest" | "least", _) => (name, ranks()?),
-            ("enum_first", 1) => ("least", vec![ranks()?.remove(0), TypedExpr::literal((last >= 0).then_some(0))]),
-            ("enum_last", 1) => ("greatest", vec![ranks()?.remove(0), TypedExpr::literal((last >= 0).then_some(last))]),
+            ("enum_first", 1) => {
+                ("least", vec![ranks()?.remove(0), TypedExpr::literal((last >= 0).then_some(0))])
+            }
+            ("enum_last", 1) => (
+                "greatest",
+                vec![ranks()?.remove(0), TypedExpr::literal((last >= 0).then_some(last))],
+            ),
             ("enum_range", 1 | 2) => {
-                let (ends, [from, to]) = (ranks()?, if args.len() == 1 { ["least", "greatest"] } else { ["coalesce"; 2] });
+                let (ends, [from, to]) = (
+                    ranks()?,
+                    if args.len() == 1 { ["least", "greatest"] } else { ["coalesce"; 2] },
+                );
                 let first = self.call(from, vec![ends[0].clone(), TypedExpr::literal(0)])?;
                 (
                     "eddy_generate_series",
-                    vec![first, self.call(to, vec![ends[args.len() - 1].clone(), TypedExpr::literal(last)])?, TypedExpr::literal(1)],
+                    vec![
+                        first,
+                        self.call(
+                            to,
+                            vec![ends[args.len() - 1].clone(), TypedExpr::literal(last)],
+                        )?,
+                        TypedExpr::literal(1),
+                    ],
                 )
             }
             _ => return Ok(None),

@@ -7,7 +7,9 @@ use crate::bind::query::time_windows::session_bound;
 use crate::bind::query::{QueryBinder, refuse};
 use crate::parse::token_rewrites;
 use arrow::datatypes::DataType;
-use datafusion::logical_expr::{Expr, SortExpr, WindowFrame, WindowFrameBound, WindowFrameUnits, lit};
+use datafusion::logical_expr::{
+    Expr, SortExpr, WindowFrame, WindowFrameBound, WindowFrameUnits, lit,
+};
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::pg_types::{self, TIMESTAMP};
@@ -60,7 +62,9 @@ fn base_and_exclusion(spec: &WindowSpec) -> (String, String) {
 /// The ORDER BY of a specification, and the gap of its sessions, which the parser has appended to that.
 fn order_and_gap(spec: &WindowSpec) -> (&[ast::OrderByExpr], Option<&ast::Expr>) {
     match spec.order_by.split_last() {
-        Some((ast::OrderByExpr { expr: ast::Expr::BinaryOp { left, right, .. }, .. }, order)) if matches!(left.as_ref(), ast::Expr::Identifier(name) if name.value == token_rewrites::SESSION_GAP) => {
+        Some((ast::OrderByExpr { expr: ast::Expr::BinaryOp { left, right, .. }, .. }, order))
+            if matches!(left.as_ref(), ast::Expr::Identifier(name) if name.value == token_rewrites::SESSION_GAP) =>
+        {
             (order, Some(right))
         }
         _ => (&spec.order_by, None),
@@ -69,7 +73,8 @@ fn order_and_gap(spec: &WindowSpec) -> (&[ast::OrderByExpr], Option<&ast::Expr>)
 
 impl BoundWindow {
     pub fn has_range_offset(&self) -> bool {
-        self.units == WindowFrameUnits::Range && self.bounds.iter().any(|bound| bound.offset().is_some())
+        self.units == WindowFrameUnits::Range
+            && self.bounds.iter().any(|bound| bound.offset().is_some())
     }
 
     /// The frame for DataFusion, if it can evaluate it. Its date arithmetic is in UTC.
@@ -78,14 +83,14 @@ impl BoundWindow {
         let units = match (self.units, key) {
             _ if self.exclude != "others" => return None,
             (WindowFrameUnits::Range, None) => return Some(WindowFrame::new(None)),
-            (WindowFrameUnits::Range, Some(DataType::Timestamp(_, zone))) if zone.is_none() || is_utc => self.units,
+            (WindowFrameUnits::Range, Some(DataType::Timestamp(_, zone)))
+                if zone.is_none() || is_utc =>
+            {
+                self.units
+            }
             (WindowFrameUnits::Range, Some(DataType::Int64 | DataType::Float64)) => self.units,
             (WindowFrameUnits::Range, Some(ty)) if !self.has_range_offset() => {
-                if ty.is_numeric() || is_text(ty) {
-                    self.units
-                } else {
-                    WindowFrameUnits::Groups
-                }
+                if ty.is_numeric() || is_text(ty) { self.units } else { WindowFrameUnits::Groups }
             }
             (WindowFrameUnits::Range, Some(_)) => return None,
             (units, _) => units,
@@ -93,22 +98,31 @@ impl BoundWindow {
         // DataFusion adds offsets without checking for overflow.
         let literal = |offset: &TypedExpr| match offset.integer() {
             Some(count) if count >= 1 << 48 => None,
-            Some(count) if units != WindowFrameUnits::Range => Some(ScalarValue::from(count.unsigned_abs())),
-            _ => offset.expr.as_literal().filter(|value| **value != ScalarValue::from(f64::INFINITY)).cloned(),
+            Some(count) if units != WindowFrameUnits::Range => {
+                Some(ScalarValue::from(count.unsigned_abs()))
+            }
+            _ => offset
+                .expr
+                .as_literal()
+                .filter(|value| **value != ScalarValue::from(f64::INFINITY))
+                .cloned(),
         };
-        let bound = |bound: &FrameBound, unbounded: fn(ScalarValue) -> WindowFrameBound| match bound {
+        let bound = |bound: &FrameBound, unbounded: fn(ScalarValue) -> WindowFrameBound| match bound
+        {
             FrameBound::Unbounded => Some(unbounded(ScalarValue::UInt64(None))),
             FrameBound::Current => Some(WindowFrameBound::CurrentRow),
             FrameBound::Preceding(offset) => literal(offset).map(WindowFrameBound::Preceding),
             FrameBound::Following(offset) => literal(offset).map(WindowFrameBound::Following),
         };
         let is_reversed = match &self.bounds {
-            [FrameBound::Preceding(far), FrameBound::Preceding(near)] | [FrameBound::Following(near), FrameBound::Following(far)] => {
-                far.expr < near.expr
-            }
+            [FrameBound::Preceding(far), FrameBound::Preceding(near)]
+            | [FrameBound::Following(near), FrameBound::Following(far)] => far.expr < near.expr,
             _ => false,
         };
-        let (start, end) = (bound(&self.bounds[0], WindowFrameBound::Preceding)?, bound(&self.bounds[1], WindowFrameBound::Following)?);
+        let (start, end) = (
+            bound(&self.bounds[0], WindowFrameBound::Preceding)?,
+            bound(&self.bounds[1], WindowFrameBound::Following)?,
+        );
         (!is_reversed).then(|| WindowFrame::new_bounds(units, start, end))
     }
 }
@@ -122,7 +136,10 @@ impl QueryBinder<'_> {
                 NamedWindowExpr::WindowSpec(spec) => self.extended(spec)?,
             };
             if self.named_window(&folded(name)).is_ok() {
-                return Err(windowing_error(format!("window \"{}\" is already defined", folded(name))));
+                return Err(windowing_error(format!(
+                    "window \"{}\" is already defined",
+                    folded(name)
+                )));
             }
             self.level().windows.push((folded(name), spec));
         }
@@ -130,8 +147,15 @@ impl QueryBinder<'_> {
     }
 
     fn named_window(&mut self, name: &str) -> Result<WindowSpec> {
-        let found = self.level().windows.iter().find(|(known, _)| known == name).map(|(_, spec)| spec.clone());
-        found.ok_or_else(|| Error::user(SqlState::UNDEFINED_OBJECT, format!("window \"{name}\" does not exist")))
+        let found = self
+            .level()
+            .windows
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, spec)| spec.clone());
+        found.ok_or_else(|| {
+            Error::user(SqlState::UNDEFINED_OBJECT, format!("window \"{name}\" does not exist"))
+        })
     }
 
     /// A specification with the clauses of the window that it names.
@@ -140,15 +164,24 @@ impl QueryBinder<'_> {
         if name.is_empty() {
             return Ok(spec.clone());
         }
-        let WindowSpec { window_name: _, partition_by, order_by, window_frame } = self.named_window(&name)?;
+        let WindowSpec { window_name: _, partition_by, order_by, window_frame } =
+            self.named_window(&name)?;
         if window_frame.is_some() {
-            return Err(windowing_error(format!("cannot copy window \"{name}\" because it has a frame clause")));
+            return Err(windowing_error(format!(
+                "cannot copy window \"{name}\" because it has a frame clause"
+            )));
         }
         if !spec.partition_by.is_empty() || (!spec.order_by.is_empty() && !order_by.is_empty()) {
             let clause = if spec.partition_by.is_empty() { "ORDER BY" } else { "PARTITION BY" };
-            return Err(windowing_error(format!("cannot override {clause} clause of window \"{name}\"")));
+            return Err(windowing_error(format!(
+                "cannot override {clause} clause of window \"{name}\""
+            )));
         }
-        Ok(WindowSpec { partition_by, order_by: [order_by, spec.order_by.clone()].concat(), ..spec.clone() })
+        Ok(WindowSpec {
+            partition_by,
+            order_by: [order_by, spec.order_by.clone()].concat(),
+            ..spec.clone()
+        })
     }
 
     pub(super) fn window(&mut self, over: &WindowType) -> Result<BoundWindow> {
@@ -158,9 +191,16 @@ impl QueryBinder<'_> {
         };
         // A definition cannot use a named window, not even itself.
         let named = std::mem::take(&mut self.level().windows);
-        let (bounds, exclude) = ([FrameBound::Unbounded, FrameBound::Current], base_and_exclusion(&spec).1);
-        let mut window =
-            BoundWindow { partition: Vec::new(), order: Vec::new(), units: WindowFrameUnits::Range, bounds, exclude, session: None };
+        let (bounds, exclude) =
+            ([FrameBound::Unbounded, FrameBound::Current], base_and_exclusion(&spec).1);
+        let mut window = BoundWindow {
+            partition: Vec::new(),
+            order: Vec::new(),
+            units: WindowFrameUnits::Range,
+            bounds,
+            exclude,
+            session: None,
+        };
         for written in &spec.partition_by {
             let key = equality_key(self.expr(written).and_then(|value| self.typed(value))?);
             window.partition.extend((!window.partition.contains(&key)).then_some(key));
@@ -175,12 +215,15 @@ impl QueryBinder<'_> {
         }
         if let Some(gap) = gap {
             let ([(key, time)], None) = (&window.order[..], &spec.window_frame) else {
-                return Err(windowing_error("SESSION WITH GAP requires exactly one ORDER BY column, and no other frame"));
+                return Err(windowing_error(
+                    "SESSION WITH GAP requires exactly one ORDER BY column, and no other frame",
+                ));
             };
             refuse(&[(!key.asc, "SESSION WITH GAP in descending order")])?;
             let (time, gap) = self.session_gap(time.clone(), gap)?;
             window.session = Some((session_bound(&time, gap, &window.partition, true), time.ty));
-            (window.units, window.bounds) = (WindowFrameUnits::Rows, [FrameBound::Unbounded, FrameBound::Unbounded]);
+            (window.units, window.bounds) =
+                (WindowFrameUnits::Rows, [FrameBound::Unbounded, FrameBound::Unbounded]);
         }
         self.level().windows = named;
         Ok(window)
@@ -193,9 +236,14 @@ impl QueryBinder<'_> {
         let problem = match written {
             [Following(None), _] => Some("frame start cannot be UNBOUNDED FOLLOWING"),
             [_, Preceding(None)] => Some("frame end cannot be UNBOUNDED PRECEDING"),
-            [CurrentRow, Preceding(_)] => Some("frame starting from current row cannot have preceding rows"),
-            [Following(_), Preceding(_) | CurrentRow] => Some("frame starting from following row cannot have preceding rows"),
-            _ => (*units == ast::WindowFrameUnits::Groups && window.order.is_empty()).then_some("GROUPS mode requires an ORDER BY clause"),
+            [CurrentRow, Preceding(_)] => {
+                Some("frame starting from current row cannot have preceding rows")
+            }
+            [Following(_), Preceding(_) | CurrentRow] => {
+                Some("frame starting from following row cannot have preceding rows")
+            }
+            _ => (*units == ast::WindowFrameUnits::Groups && window.order.is_empty())
+                .then_some("GROUPS mode requires an ORDER BY clause"),
         };
         problem.map_or(Ok(()), |problem| Err(windowing_error(problem)))?;
         window.units = match units {
@@ -207,8 +255,12 @@ impl QueryBinder<'_> {
             window.bounds[at] = match bound {
                 CurrentRow => FrameBound::Current,
                 Preceding(None) | Following(None) => FrameBound::Unbounded,
-                Preceding(Some(offset)) => FrameBound::Preceding(self.frame_offset(offset, window)?),
-                Following(Some(offset)) => FrameBound::Following(self.frame_offset(offset, window)?),
+                Preceding(Some(offset)) => {
+                    FrameBound::Preceding(self.frame_offset(offset, window)?)
+                }
+                Following(Some(offset)) => {
+                    FrameBound::Following(self.frame_offset(offset, window)?)
+                }
             };
         }
         Ok(())
@@ -217,7 +269,9 @@ impl QueryBinder<'_> {
     fn frame_offset(&mut self, written: &ast::Expr, window: &mut BoundWindow) -> Result<TypedExpr> {
         let offset = match written {
             // The parser takes every quoted offset for an interval.
-            ast::Expr::Interval(ast::Interval { value, leading_field: None, .. }) => self.expr(value)?,
+            ast::Expr::Interval(ast::Interval { value, leading_field: None, .. }) => {
+                self.expr(value)?
+            }
             other => self.expr(other)?,
         };
         if offset.expr.any_column_refs() {
@@ -234,13 +288,19 @@ impl QueryBinder<'_> {
                 key.expr = equality_key(value.clone());
                 offset_type
             }
-            _ => return Err(windowing_error("RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column")),
+            _ => {
+                return Err(windowing_error(
+                    "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column",
+                ));
+            }
         };
         let offset = constant_folded(self.convert(offset, &ty)?)?;
         if offset.is_null() {
             return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "frame offset must not be null"));
         }
-        if constant_folded(self.operator("<", offset.clone(), TypedExpr::untyped(Some("0")))?)?.expr == lit(true) {
+        if constant_folded(self.operator("<", offset.clone(), TypedExpr::untyped(Some("0")))?)?.expr
+            == lit(true)
+        {
             return Err(Error::user(SqlState("22013"), "frame offset must not be negative"));
         }
         if self.is_special_number(&offset, "NaN")? {
@@ -252,24 +312,41 @@ impl QueryBinder<'_> {
     /// Whether an offset is the constant `NaN` or `Infinity`.
     pub(super) fn is_special_number(&mut self, offset: &TypedExpr, name: &str) -> Result<bool> {
         Ok((offset.ty.is_floating() || offset.ty.is_sql_numeric())
-            && constant_folded(self.operator("=", offset.clone(), TypedExpr::untyped(Some(name)))?)?.expr == lit(true))
+            && constant_folded(self.operator(
+                "=",
+                offset.clone(),
+                TypedExpr::untyped(Some(name)),
+            )?)?
+            .expr
+                == lit(true))
     }
 }
 
 /// The types of key and offset in which `key ± offset` neither wraps nor rounds.
 fn range_types(key: &DataType, offset: &TypedExpr) -> Result<(DataType, DataType)> {
     let interval = ArgType::Interval.arrow();
-    let (is_span, is_number) = (offset.is_untyped() || offset.ty == interval, offset.is_untyped() || offset.ty.is_number());
+    let (is_span, is_number) = (
+        offset.is_untyped() || offset.ty == interval,
+        offset.is_untyped() || offset.ty.is_number(),
+    );
     Ok(match key {
         DataType::Date32 if is_span => (TIMESTAMP, interval),
         DataType::Timestamp(..) if is_span => (key.clone(), interval),
         DataType::Time64(_) | DataType::Interval(_) if is_span => (interval.clone(), interval),
-        _ if key.is_integer() && (offset.is_untyped() || offset.ty.is_integer()) => (DataType::Int64, DataType::Int64),
+        _ if key.is_integer() && (offset.is_untyped() || offset.ty.is_integer()) => {
+            (DataType::Int64, DataType::Int64)
+        }
         _ if key.is_floating() && is_number => (DataType::Float64, DataType::Float64),
         _ if key.is_sql_numeric() && is_number => (pg_types::NUMERIC, pg_types::NUMERIC),
         _ => {
-            let types = format!("column type {} and offset type {}", pg_types::name(key), pg_types::name(&offset.ty));
-            return Err(Error::unsupported(format!("RANGE with offset PRECEDING/FOLLOWING is not supported for {types}")));
+            let types = format!(
+                "column type {} and offset type {}",
+                pg_types::name(key),
+                pg_types::name(&offset.ty)
+            );
+            return Err(Error::unsupported(format!(
+                "RANGE with offset PRECEDING/FOLLOWING is not supported for {types}"
+            )));
         }
     })
 }

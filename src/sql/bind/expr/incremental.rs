@@ -14,10 +14,16 @@ use eddyline_types::Result;
 
 /// The elements of a constant array, if it has some and all are between 0 and 1.
 pub(super) fn constant_fractions(array: &Expr) -> Option<Vec<f64>> {
-    let ScalarValue::List(list) = array.as_literal().filter(|value| !value.is_null())? else { return None };
+    let ScalarValue::List(list) = array.as_literal().filter(|value| !value.is_null())? else {
+        return None;
+    };
     let elements = list.value(0);
-    let fractions = elements.as_primitive_opt::<Float64Type>().filter(|fractions| !fractions.is_empty())?;
-    fractions.iter().map(|fraction| fraction.filter(|fraction| (0.0..=1.0).contains(fraction))).collect()
+    let fractions =
+        elements.as_primitive_opt::<Float64Type>().filter(|fractions| !fractions.is_empty())?;
+    fractions
+        .iter()
+        .map(|fraction| fraction.filter(|fraction| (0.0..=1.0).contains(fraction)))
+        .collect()
 }
 
 /// NULL where the divisor is 0.
@@ -28,16 +34,35 @@ fn ratio(dividend: Expr, divisor: Expr) -> Expr {
 impl QueryBinder<'_> {
     /// Whether a call belongs to a view, and can be kept up to date from changes alone.
     pub(super) fn is_maintained(&self, input: &AggregateInput) -> bool {
-        self.binder.for_view && self.binder.context.catalog.codec >= PACKED && input.window.is_none() && !input.distinct
+        self.binder.for_view
+            && self.binder.context.catalog.codec >= PACKED
+            && input.window.is_none()
+            && !input.distinct
     }
 
     /// `first_value` or `last_value` with ORDER BY: the least or greatest of bytes that begin with the order's keys and end with the value.
-    pub(super) fn outermost_value(&mut self, is_last: bool, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
+    pub(super) fn outermost_value(
+        &mut self,
+        is_last: bool,
+        value: TypedExpr,
+        input: &AggregateInput,
+    ) -> Result<TypedExpr> {
         let value = self.typed(value)?;
-        let mut rows = if input.ignores_nulls { input.filtered(value.expr.clone().is_not_null()) } else { input.clone() }.unordered();
+        let mut rows = if input.ignores_nulls {
+            input.filtered(value.expr.clone().is_not_null())
+        } else {
+            input.clone()
+        }
+        .unordered();
         rows.ignores_nulls = false;
-        let keys = input.order.iter().flat_map(|key| [key.expr.clone(), lit(!key.asc), lit(key.nulls_first)]);
-        let packed = TypedExpr::new(internal("eddy_pack_by", std::iter::once(value.expr).chain(keys).collect()), DataType::Binary);
+        let keys = input
+            .order
+            .iter()
+            .flat_map(|key| [key.expr.clone(), lit(!key.asc), lit(key.nulls_first)]);
+        let packed = TypedExpr::new(
+            internal("eddy_pack_by", std::iter::once(value.expr).chain(keys).collect()),
+            DataType::Binary,
+        );
         let outermost = self.primitive(if is_last { "max" } else { "min" }, vec![packed], &rows)?;
         Ok(TypedExpr::new(unpack(outermost.expr, &value.ty)?, value.ty))
     }
@@ -47,14 +72,25 @@ impl QueryBinder<'_> {
     }
 
     /// A statistic of one or two doubles by its definition, from counts, means and co-moments.
-    pub(super) fn statistic_of_moments(&mut self, name: &str, args: &[TypedExpr], input: &AggregateInput) -> Result<Option<TypedExpr>> {
+    pub(super) fn statistic_of_moments(
+        &mut self,
+        name: &str,
+        args: &[TypedExpr],
+        input: &AggregateInput,
+    ) -> Result<Option<TypedExpr>> {
         let (y, x, pairs) = match (VarianceKind::of(name), args) {
             (Some(_), [x]) => (x, x, input.clone()),
-            (None, [y, x]) => (y, x, input.filtered(y.expr.clone().is_not_null().and(x.expr.clone().is_not_null()))),
+            (None, [y, x]) => (
+                y,
+                x,
+                input.filtered(y.expr.clone().is_not_null().and(x.expr.clone().is_not_null())),
+            ),
             _ => return Ok(None),
         };
         let mut call = |name: &str, args: &[&TypedExpr]| {
-            Ok::<_, eddyline_types::Error>(self.primitive(name, args.iter().copied().cloned().collect(), &pairs)?.expr)
+            Ok::<_, eddyline_types::Error>(
+                self.primitive(name, args.iter().copied().cloned().collect(), &pairs)?.expr,
+            )
         };
         let mut moment = |a: &TypedExpr, b: &TypedExpr| call("regr_sxy", &[a, b]);
         let result = match name {
@@ -70,7 +106,11 @@ impl QueryBinder<'_> {
             }
             "regr_r2" => {
                 let (xx, yy, xy) = (moment(x, x)?, moment(y, y)?, moment(y, x)?);
-                let share = when(yy.clone().eq(lit(0f64)), lit(1f64), Some(ratio(xy.clone() * xy, xx.clone() * yy)));
+                let share = when(
+                    yy.clone().eq(lit(0f64)),
+                    lit(1f64),
+                    Some(ratio(xy.clone() * xy, xx.clone() * yy)),
+                );
                 when(xx.not_eq(lit(0f64)), share, None)
             }
             "corr" => {
@@ -79,7 +119,8 @@ impl QueryBinder<'_> {
             }
             _ if args.len() == 1 || name.starts_with("covar_") => {
                 let (sum, count) = (moment(y, x)?, cast(call("count", &[x])?, DataType::Float64));
-                let variance = ratio(sum, if name.ends_with("_pop") { count } else { count - lit(1f64) });
+                let variance =
+                    ratio(sum, if name.ends_with("_pop") { count } else { count - lit(1f64) });
                 if name.starts_with("stddev") { self.root(variance)? } else { variance }
             }
             _ => return Ok(None),

@@ -20,13 +20,19 @@ const MAX_PARAMETERS: usize = 65535;
 pub(super) fn bits(value: &Value) -> Option<String> {
     match value {
         Value::SingleQuotedByteStringLiteral(digits) => Some(digits.clone()),
-        Value::HexStringLiteral(digits) => digits.chars().map(|digit| digit.to_digit(16).map(|digit| format!("{digit:04b}"))).collect(),
+        Value::HexStringLiteral(digits) => digits
+            .chars()
+            .map(|digit| digit.to_digit(16).map(|digit| format!("{digit:04b}")))
+            .collect(),
         _ => None,
     }
 }
 
 pub(super) fn parameter_index(id: &str) -> Result<usize> {
-    let number = id.strip_prefix('$').and_then(|number| number.parse::<usize>().ok()).filter(|n| (1..=MAX_PARAMETERS).contains(n));
+    let number = id
+        .strip_prefix('$')
+        .and_then(|number| number.parse::<usize>().ok())
+        .filter(|n| (1..=MAX_PARAMETERS).contains(n));
     number.map(|number| number - 1).ok_or_else(|| no_parameter(id))
 }
 
@@ -36,16 +42,25 @@ fn no_parameter(id: &str) -> Error {
 
 pub(super) fn parameter(id: &str, ty: Option<DataType>) -> TypedExpr {
     let field = ty.clone().map(|ty| Arc::new(Field::new("", ty, true)));
-    TypedExpr::new(Expr::Placeholder(Placeholder::new_with_field(id.to_owned(), field)), ty.unwrap_or(DataType::Null))
+    TypedExpr::new(
+        Expr::Placeholder(Placeholder::new_with_field(id.to_owned(), field)),
+        ty.unwrap_or(DataType::Null),
+    )
 }
 
 /// The text of an interval with the units that its qualifier implies.
 fn with_units(text: &str, first: &str, last: &str) -> String {
     let is_number = |word: &str| word.parse::<f64>().is_ok();
     match text.split_whitespace().collect::<Vec<_>>()[..] {
-        [days, hours] if last == "hour" && is_number(days) && is_number(hours) => format!("{days} days {hours} hours"),
+        [days, hours] if last == "hour" && is_number(days) && is_number(hours) => {
+            format!("{days} days {hours} hours")
+        }
         [.., amount] if is_number(amount) => format!("{text} {last}"),
-        [.., clock] if (first, last) == ("minute", "second") && clock.matches(':').count() == 1 && !clock.contains('.') => {
+        [.., clock]
+            if (first, last) == ("minute", "second")
+                && clock.matches(':').count() == 1
+                && !clock.contains('.') =>
+        {
             format!("{text}.0")
         }
         _ => text.to_owned(),
@@ -62,18 +77,23 @@ impl QueryBinder<'_> {
             | Value::EscapedStringLiteral(text)
             | Value::UnicodeStringLiteral(text)
             | Value::NationalStringLiteral(text)
-            | Value::DollarQuotedString(ast::DollarQuotedString { value: text, tag: _ }) => TypedExpr::untyped(Some(text)),
+            | Value::DollarQuotedString(ast::DollarQuotedString { value: text, tag: _ }) => {
+                TypedExpr::untyped(Some(text))
+            }
             Value::Placeholder(id) => {
                 let index = parameter_index(id)?;
                 if let Some(function) = &self.function {
-                    let (depth, argument) = function.numbered(index).ok_or_else(|| no_parameter(id))?;
+                    let (depth, argument) =
+                        function.numbered(index).ok_or_else(|| no_parameter(id))?;
                     return self.imported(depth, argument);
                 }
                 let known = &mut self.inference.parameters;
                 known.resize(known.len().max(index + 1), None);
                 parameter(&format!("${}", index + 1), known[index].clone())
             }
-            other => TypedExpr::untyped(Some(&bits(other).ok_or_else(|| unsupported(format!("the literal {other}")))?)),
+            other => TypedExpr::untyped(Some(
+                &bits(other).ok_or_else(|| unsupported(format!("the literal {other}")))?,
+            )),
         })
     }
 
@@ -81,28 +101,47 @@ impl QueryBinder<'_> {
     pub(super) fn number(&mut self, written: &str) -> Result<TypedExpr> {
         let text = written.replace('_', "");
         if let Ok(whole) = text.parse::<i64>() {
-            return Ok(i32::try_from(whole).map_or_else(|_| TypedExpr::literal(whole), TypedExpr::literal));
+            return Ok(
+                i32::try_from(whole).map_or_else(|_| TypedExpr::literal(whole), TypedExpr::literal)
+            );
         }
         let ty = literal_type(&Numeric::parse(&text)?);
         self.convert(TypedExpr::literal(ScalarValue::from(text)), &ty)
     }
 
     pub(super) fn interval(&mut self, interval: &ast::Interval) -> Result<TypedExpr> {
-        let ast::Interval { value, leading_field, leading_precision, last_field, fractional_seconds_precision } = interval;
-        let precision = fractional_seconds_precision.or(leading_precision.filter(|_| *leading_field == Some(DateTimeField::Second)));
-        let fields: Vec<String> = leading_field.iter().chain(last_field).map(ToString::to_string).collect();
+        let ast::Interval {
+            value,
+            leading_field,
+            leading_precision,
+            last_field,
+            fractional_seconds_precision,
+        } = interval;
+        let precision = fractional_seconds_precision
+            .or(leading_precision.filter(|_| *leading_field == Some(DateTimeField::Second)));
+        let fields: Vec<String> =
+            leading_field.iter().chain(last_field).map(ToString::to_string).collect();
         let mut value = self.expr(value)?;
         if value.ty.is_number() {
-            let unit = self.interval_with(TypedExpr::untyped(Some("1")), &fields.join(" "), None)?;
+            let unit =
+                self.interval_with(TypedExpr::untyped(Some("1")), &fields.join(" "), None)?;
             value = self.operator("*", value, unit)?;
         }
         self.interval_with(value, &fields.join(" "), precision)
     }
 
     /// Casts to an interval with a qualifier such as `DAY TO HOUR`, which gives bare numbers their unit and drops smaller fields.
-    pub(super) fn interval_with(&mut self, mut value: TypedExpr, qualifier: &str, precision: Option<u64>) -> Result<TypedExpr> {
+    pub(super) fn interval_with(
+        &mut self,
+        mut value: TypedExpr,
+        qualifier: &str,
+        precision: Option<u64>,
+    ) -> Result<TypedExpr> {
         let qualifier = qualifier.to_lowercase();
-        let (first, last) = (qualifier.split(' ').next().unwrap_or_default(), qualifier.rsplit(' ').next().unwrap_or_default());
+        let (first, last) = (
+            qualifier.split(' ').next().unwrap_or_default(),
+            qualifier.rsplit(' ').next().unwrap_or_default(),
+        );
         if let Some(text) = value.text().filter(|_| !last.is_empty()) {
             value = TypedExpr::untyped(Some(&with_units(text, first, last)));
         }

@@ -15,7 +15,11 @@ use eddyline_types::Result;
 use std::sync::Arc;
 
 impl QueryBinder<'_> {
-    pub(super) fn procedural_call(&mut self, routine: Routine, syntax: &CallSyntax<'_>) -> Result<TypedExpr> {
+    pub(super) fn procedural_call(
+        &mut self,
+        routine: Routine,
+        syntax: &CallSyntax<'_>,
+    ) -> Result<TypedExpr> {
         let (routine, references) = (Arc::new(routine), self.level().references.len());
         let args = self.function_arguments(&routine.function, syntax.args)?;
         if routine.definition.is_aggregate {
@@ -27,35 +31,69 @@ impl QueryBinder<'_> {
         }
         syntax.check_scalar(&routine.function.name)?;
         let value = self.routine_value(routine.clone(), args);
-        if matches!(routine.function.returns, FunctionReturns::Rows(_)) { self.elements(&routine.function.name, value) } else { Ok(value) }
+        if matches!(routine.function.returns, FunctionReturns::Rows(_)) {
+            self.elements(&routine.function.name, value)
+        } else {
+            Ok(value)
+        }
     }
 
     fn routine_value(&mut self, routine: Arc<Routine>, args: Vec<TypedExpr>) -> TypedExpr {
         let is_constant = args.iter().all(|arg| !arg.expr.any_column_refs());
         self.inference.names += 1;
-        let site = if is_constant && routine.definition.volatility == FunctionVolatility::Volatile { self.inference.names } else { 0 };
-        let runner = if self.binder.for_view { None } else { self.binder.context.system.routine_runner() };
+        let site = if is_constant && routine.definition.volatility == FunctionVolatility::Volatile {
+            self.inference.names
+        } else {
+            0
+        };
+        let runner =
+            if self.binder.for_view { None } else { self.binder.context.system.routine_runner() };
         let ty = routine.result_type();
-        TypedExpr::new(routines::call(routine, site, runner, args.into_iter().map(|arg| arg.expr).collect()), ty)
+        TypedExpr::new(
+            routines::call(routine, site, runner, args.into_iter().map(|arg| arg.expr).collect()),
+            ty,
+        )
     }
 
-    fn procedural_aggregate(&mut self, routine: Arc<Routine>, args: Vec<TypedExpr>, syntax: &CallSyntax<'_>) -> Result<TypedExpr> {
+    fn procedural_aggregate(
+        &mut self,
+        routine: Arc<Routine>,
+        args: Vec<TypedExpr>,
+        syntax: &CallSyntax<'_>,
+    ) -> Result<TypedExpr> {
         refuse(&[
             (!syntax.within_group.is_empty(), "WITHIN GROUP with a user-defined aggregate"),
             (syntax.ignores_nulls, "IGNORE NULLS with a user-defined aggregate"),
-            (syntax.distinct && !syntax.order_by.is_empty(), "DISTINCT with ORDER BY in a user-defined aggregate"),
+            (
+                syntax.distinct && !syntax.order_by.is_empty(),
+                "DISTINCT with ORDER BY in a user-defined aggregate",
+            ),
         ])?;
         let (_, mut input) = self.aggregate_input(&args, syntax)?;
-        let present = args.iter().filter(|_| routine.function.strict).map(|arg| arg.expr.clone().is_not_null());
+        let present = args
+            .iter()
+            .filter(|_| routine.function.strict)
+            .map(|arg| arg.expr.clone().is_not_null());
         input = conjunction(present).map_or(input.clone(), |present| input.filtered(present));
-        let fields = args.into_iter().chain([TypedExpr::literal(1i64)]).enumerate().map(|(at, arg)| (format!("f{at}"), arg));
+        let fields = args
+            .into_iter()
+            .chain([TypedExpr::literal(1i64)])
+            .enumerate()
+            .map(|(at, arg)| (format!("f{at}"), arg));
         let row = row_of(fields.collect())?;
         // A subquery needs the value for no rows, which only a call gives.
         if self.is_maintained(&input) && input.order.is_empty() && self.levels.len() == 1 {
-            let row = input.filter.into_iter().fold(row.expr, |row, filter| when(filter, row, None));
+            let row =
+                input.filter.into_iter().fold(row.expr, |row, filter| when(filter, row, None));
             self.level().check_calls(&row, "aggregate function arguments")?;
             let (name, ty) = (routine.function.name.clone(), routine.result_type());
-            return self.hoist(0, CallKind::Aggregate, &name, routines::aggregate(routine, row), ty);
+            return self.hoist(
+                0,
+                CallKind::Aggregate,
+                &name,
+                routines::aggregate(routine, row),
+                ty,
+            );
         }
         let rows = self.collected(row, &input)?;
         Ok(self.routine_value(routine, vec![rows]))

@@ -11,7 +11,10 @@ use std::mem::take;
 impl QueryBinder<'_> {
     /// One row for each element of an array.
     pub fn elements(&mut self, name: &str, array: TypedExpr) -> Result<TypedExpr> {
-        let element = array.element_type().cloned().ok_or_else(|| unknown(name, std::slice::from_ref(&array.ty)))?;
+        let element = array
+            .element_type()
+            .cloned()
+            .ok_or_else(|| unknown(name, std::slice::from_ref(&array.ty)))?;
         self.hoist(self.levels.len() - 1, CallKind::SetReturning, name, array.expr.clone(), element)
             .map(|value| value.with_detail(array.member_detail()))
     }
@@ -19,7 +22,13 @@ impl QueryBinder<'_> {
     /// The row number of the set-returning calls so far.
     pub fn ordinality(&mut self) -> Result<TypedExpr> {
         let mut lengths = Vec::new();
-        for call in self.level().calls.clone().into_iter().filter(|call| call.kind == CallKind::SetReturning) {
+        for call in self
+            .level()
+            .calls
+            .clone()
+            .into_iter()
+            .filter(|call| call.kind == CallKind::SetReturning)
+        {
             let array = TypedExpr::new(call.expr, DataType::new_list(call.ty, true));
             lengths.push(self.call("eddy_length", vec![array])?);
         }
@@ -30,38 +39,68 @@ impl QueryBinder<'_> {
         self.call("generate_series", vec![TypedExpr::literal(1i64), longest])
     }
 
-    pub(super) fn set_function(&mut self, name: &str, args: &mut Vec<TypedExpr>) -> Result<Option<TypedExpr>> {
+    pub(super) fn set_function(
+        &mut self,
+        name: &str,
+        args: &mut Vec<TypedExpr>,
+    ) -> Result<Option<TypedExpr>> {
         let function = match name {
             "generate_series" => return self.series(take(args)).map(Some),
             "unnest" if !args.is_empty() => {
-                let columns = take(args)
-                    .into_iter()
-                    .map(|array| Ok((name.to_owned(), self.flattened(array).and_then(|all| self.elements(name, all))?)));
+                let columns = take(args).into_iter().map(|array| {
+                    Ok((
+                        name.to_owned(),
+                        self.flattened(array).and_then(|all| self.elements(name, all))?,
+                    ))
+                });
                 let mut columns = columns.collect::<Result<Vec<_>>>()?;
-                return if columns.len() == 1 { Ok(Some(columns.remove(0).1)) } else { self.row(columns).map(Some) };
+                return if columns.len() == 1 {
+                    Ok(Some(columns.remove(0).1))
+                } else {
+                    self.row(columns).map(Some)
+                };
             }
             "jsonb_each" | "json_each" | "jsonb_each_text" | "json_each_text" => {
-                let values = self.call(&format!("eddy_{}", name.replace("each", "object_values")), args.clone())?;
-                let keys = self.call(&name.trim_end_matches("_text").replace("each", "object_keys"), take(args))?;
-                let columns = vec![("key".into(), keys), ("value".into(), self.elements("value", values)?)];
+                let values = self.call(
+                    &format!("eddy_{}", name.replace("each", "object_values")),
+                    args.clone(),
+                )?;
+                let keys = self.call(
+                    &name.trim_end_matches("_text").replace("each", "object_keys"),
+                    take(args),
+                )?;
+                let columns =
+                    vec![("key".into(), keys), ("value".into(), self.elements("value", values)?)];
                 return self.row(columns).map(Some);
             }
             "pg_options_to_table" if args.len() == 1 => {
-                let (option, sign) = (self.elements(name, args.remove(0))?, TypedExpr::literal("="));
-                let end =
-                    self.call("strpos", vec![option.clone(), sign.clone()]).and_then(|at| self.operator("+", at, TypedExpr::literal(1)))?;
-                let key = self.call("split_part", vec![option.clone(), sign, TypedExpr::literal(1)])?;
-                let columns = vec![("option_name".into(), key), ("option_value".into(), self.call("substr", vec![option, end])?)];
+                let (option, sign) =
+                    (self.elements(name, args.remove(0))?, TypedExpr::literal("="));
+                let end = self
+                    .call("strpos", vec![option.clone(), sign.clone()])
+                    .and_then(|at| self.operator("+", at, TypedExpr::literal(1)))?;
+                let key =
+                    self.call("split_part", vec![option.clone(), sign, TypedExpr::literal(1)])?;
+                let columns = vec![
+                    ("option_name".into(), key),
+                    ("option_value".into(), self.call("substr", vec![option, end])?),
+                ];
                 return self.row(columns).map(Some);
             }
             // Only partitions and partitioned tables have ancestors.
             "pg_partition_ancestors" if args.len() == 1 => {
-                let empty = self.convert(TypedExpr::untyped(Some("{}")), &DataType::new_list(DataType::Int32, true))?;
+                let empty = self.convert(
+                    TypedExpr::untyped(Some("{}")),
+                    &DataType::new_list(DataType::Int32, true),
+                )?;
                 let ancestor = self.elements(name, empty)?;
                 return self.object_id(ancestor, "regclass").map(Some);
             }
             "jsonb_populate_recordset" | "json_populate_recordset" if args.len() == 2 => {
-                let object = self.call(&name.replace("populate_recordset", "array_elements"), vec![args.remove(1)])?;
+                let object = self.call(
+                    &name.replace("populate_recordset", "array_elements"),
+                    vec![args.remove(1)],
+                )?;
                 return self.populated(args.remove(0), object).map(Some);
             }
             "jsonb_path_query" | "jsonb_path_query_tz" => {
@@ -79,18 +118,29 @@ impl QueryBinder<'_> {
             "regexp_split_to_table" => "regexp_split_to_array",
             "regexp_matches" => "eddy_regexp_matches",
             "generate_subscripts" if args.len() == 3 => {
-                let (is_reversed, length) = (self.convert(args.remove(2), &DataType::Boolean)?, self.call("array_length", args.clone())?);
+                let (is_reversed, length) = (
+                    self.convert(args.remove(2), &DataType::Boolean)?,
+                    self.call("array_length", args.clone())?,
+                );
                 let index = self.call(name, take(args))?.expr;
                 let from_end = length.expr - index.clone() + TypedExpr::literal(1).expr;
-                return Ok(Some(TypedExpr::new(super::when(is_reversed.expr, from_end, Some(index)), DataType::Int32)));
+                return Ok(Some(TypedExpr::new(
+                    super::when(is_reversed.expr, from_end, Some(index)),
+                    DataType::Int32,
+                )));
             }
             "generate_subscripts" => "eddy_subscripts",
             _ => return Ok(None),
         };
-        let is_from_zero =
-            name == "generate_subscripts" && args.first().is_some_and(|array| matches!(array.flavor, super::TypeDetail::Vector));
-        let value = self.registered(function, take(args)).and_then(|array| self.elements(name, array))?;
-        if is_from_zero { self.operator("-", value, TypedExpr::literal(1)).map(Some) } else { Ok(Some(value)) }
+        let is_from_zero = name == "generate_subscripts"
+            && args.first().is_some_and(|array| matches!(array.flavor, super::TypeDetail::Vector));
+        let value =
+            self.registered(function, take(args)).and_then(|array| self.elements(name, array))?;
+        if is_from_zero {
+            self.operator("-", value, TypedExpr::literal(1)).map(Some)
+        } else {
+            Ok(Some(value))
+        }
     }
 
     fn series(&mut self, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
@@ -98,7 +148,9 @@ impl QueryBinder<'_> {
             args.push(TypedExpr::literal(1));
         }
         let mut array = self.registered("eddy_generate_series", args.clone())?;
-        if let (Some(DataType::Timestamp(_, Some(_))), Some(zone), 3) = (array.element_type(), self.binder.zone.clone(), args.len()) {
+        if let (Some(DataType::Timestamp(_, Some(_))), Some(zone), 3) =
+            (array.element_type(), self.binder.zone.clone(), args.len())
+        {
             args.push(TypedExpr::literal(&*zone));
             array = self.registered("eddy_generate_series", args)?;
         }

@@ -10,7 +10,9 @@ pub(crate) type CallReplacer<'a> = dyn FnMut(Expr, &[Expr]) -> Result<Expr> + 'a
 
 /// True if all conditions are. None is evaluated unless those before it are true.
 pub(crate) fn all_in_order(conditions: &[Expr]) -> Option<Expr> {
-    let nested = |inner: Expr, outer: Expr| Expr::Case(Case::new(None, vec![(Box::new(outer), Box::new(inner))], None));
+    let nested = |inner: Expr, outer: Expr| {
+        Expr::Case(Case::new(None, vec![(Box::new(outer), Box::new(inner))], None))
+    };
     conditions.iter().rev().cloned().reduce(nested)
 }
 
@@ -32,10 +34,24 @@ impl ConditionalRewrite<'_, '_> {
         let with = |condition: Expr| [conditions, &[condition]].concat();
         match expr {
             Expr::Case(case) => self.in_case(case, conditions).map(Expr::Case),
-            Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
-                let undecided = |other: &Expr| if op == Operator::And { other.clone().is_not_false() } else { other.clone().is_not_true() };
+            Expr::BinaryExpr(BinaryExpr {
+                left,
+                op: op @ (Operator::And | Operator::Or),
+                right,
+            }) => {
+                let undecided = |other: &Expr| {
+                    if op == Operator::And {
+                        other.clone().is_not_false()
+                    } else {
+                        other.clone().is_not_true()
+                    }
+                };
                 // The planner may have changed the order of the operands.
-                let for_left = if right.has(self.is_target) { conditions.to_vec() } else { with(undecided(&right)) };
+                let for_left = if right.has(self.is_target) {
+                    conditions.to_vec()
+                } else {
+                    with(undecided(&right))
+                };
                 let left = self.apply(*left, &for_left)?;
                 let right = self.apply(*right, &with(undecided(&left)))?;
                 Ok(Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right))))
@@ -48,18 +64,26 @@ impl ConditionalRewrite<'_, '_> {
                 }
                 Ok(Expr::ScalarFunction(call))
             }
-            other => Ok(other.map_children(|child| self.apply(child, conditions).map(Transformed::yes))?.data),
+            other => Ok(other
+                .map_children(|child| self.apply(child, conditions).map(Transformed::yes))?
+                .data),
         }
     }
 
     fn in_case(&mut self, mut case: Case, conditions: &[Expr]) -> Result<Case> {
-        let mut part = |part: &mut Expr, conditions: &[Expr]| self.apply(std::mem::take(part), conditions).map(|new| *part = new);
+        let mut part = |part: &mut Expr, conditions: &[Expr]| {
+            self.apply(std::mem::take(part), conditions).map(|new| *part = new)
+        };
         let mut conditions = conditions.to_vec();
         case.expr.iter_mut().try_for_each(|operand| part(operand, &conditions))?;
         for (when, then) in &mut case.when_then_expr {
             part(when, &conditions)?;
             let is_taken = match &case.expr {
-                Some(operand) => Expr::Case(Case::new(Some(operand.clone()), vec![(when.clone(), Box::new(lit(true)))], None)),
+                Some(operand) => Expr::Case(Case::new(
+                    Some(operand.clone()),
+                    vec![(when.clone(), Box::new(lit(true)))],
+                    None,
+                )),
                 None => Expr::clone(when),
             };
             part(then, &[&conditions, std::slice::from_ref(&is_taken)].concat())?;

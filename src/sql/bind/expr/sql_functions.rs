@@ -34,7 +34,8 @@ impl FunctionFrame {
 
     pub fn named(&self, qualifier: &[String], name: &str) -> Option<(usize, TypedExpr)> {
         let index = self.arguments.iter().position(|(known, _)| known.as_deref() == Some(name))?;
-        self.numbered(index).filter(|_| qualifier.is_empty() || qualifier == std::slice::from_ref(&self.name))
+        self.numbered(index)
+            .filter(|_| qualifier.is_empty() || qualifier == std::slice::from_ref(&self.name))
     }
 }
 
@@ -44,25 +45,52 @@ fn guard(function: &FunctionDef, args: &[TypedExpr]) -> Option<Expr> {
 }
 
 fn is_copyable(arg: &TypedExpr) -> bool {
-    !arg.expr.is_volatile() && !plans::has_subquery(&arg.expr) && !arg.is_larger_than(MAX_COPIED_NODES)
+    !arg.expr.is_volatile()
+        && !plans::has_subquery(&arg.expr)
+        && !arg.is_larger_than(MAX_COPIED_NODES)
 }
 
 impl QueryBinder<'_> {
-    pub(super) fn function_arguments(&mut self, function: &FunctionDef, args: &[FunctionArg]) -> Result<Vec<TypedExpr>> {
-        let parameters: Vec<_> = function.arguments.iter().map(|a| (a.name.as_deref().unwrap_or_default(), a.default.as_deref())).collect();
+    pub(super) fn function_arguments(
+        &mut self,
+        function: &FunctionDef,
+        args: &[FunctionArg],
+    ) -> Result<Vec<TypedExpr>> {
+        let parameters: Vec<_> = function
+            .arguments
+            .iter()
+            .map(|a| (a.name.as_deref().unwrap_or_default(), a.default.as_deref()))
+            .collect();
         let values = self.arguments(&function.name, args, &parameters)?;
-        values.into_iter().zip(&function.arguments).map(|(value, parameter)| self.convert(value, &parameter.data_type)).collect()
+        values
+            .into_iter()
+            .zip(&function.arguments)
+            .map(|(value, parameter)| self.convert(value, &parameter.data_type))
+            .collect()
     }
 
     /// The body in its own types, for arguments of the innermost level.
-    pub fn function_body(&mut self, function: &FunctionDef, args: Vec<TypedExpr>) -> Result<RowSet> {
+    pub fn function_body(
+        &mut self,
+        function: &FunctionDef,
+        args: Vec<TypedExpr>,
+    ) -> Result<RowSet> {
         let calls = 1 + self.function.as_ref().map_or(0, |caller| caller.calls);
         if calls > MAX_CALL_DEPTH {
-            return Err(Error::user(SqlState::STATEMENT_TOO_COMPLEX, format!("functions call each other more than {MAX_CALL_DEPTH} deep")));
+            return Err(Error::user(
+                SqlState::STATEMENT_TOO_COMPLEX,
+                format!("functions call each other more than {MAX_CALL_DEPTH} deep"),
+            ));
         }
         let body = body_of(function)?;
-        let arguments = function.arguments.iter().map(|parameter| parameter.name.clone()).zip(args).collect();
-        let caller = self.function.replace(FunctionFrame { name: function.name.clone(), arguments, depth: self.levels.len(), calls });
+        let arguments =
+            function.arguments.iter().map(|parameter| parameter.name.clone()).zip(args).collect();
+        let caller = self.function.replace(FunctionFrame {
+            name: function.name.clone(),
+            arguments,
+            depth: self.levels.len(),
+            calls,
+        });
         let ctes = std::mem::take(&mut self.ctes);
         let rows = self.query(&body);
         (self.function, self.ctes) = (caller, ctes);
@@ -75,50 +103,97 @@ impl QueryBinder<'_> {
             return self.with_computed_arguments(function, args);
         }
         self.inference.correlated = true;
-        let condition = guard(function, &args).map(|condition| self.level().correlate(condition)).transpose()?;
+        let condition = guard(function, &args)
+            .map(|condition| self.level().correlate(condition))
+            .transpose()?;
         let mut rows = self.function_body(function, args)?;
         let declared = match &function.returns {
             FunctionReturns::Rows(columns) => columns.clone(),
             FunctionReturns::Value(ty) => vec![(function.name.clone(), ty.clone())],
         };
-        if matches!(function.returns, FunctionReturns::Value(_)) && !plans::has_at_most_one_row(&rows.plan) {
-            let input = Arc::new(plans::sort(rows.plan, self.rely_on(&std::mem::take(&mut rows.order))));
-            rows.plan = LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(1i64))), input });
+        if matches!(function.returns, FunctionReturns::Value(_))
+            && !plans::has_at_most_one_row(&rows.plan)
+        {
+            let input =
+                Arc::new(plans::sort(rows.plan, self.rely_on(&std::mem::take(&mut rows.order))));
+            rows.plan =
+                LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(1i64))), input });
         }
-        if let (FunctionReturns::Value(ty), LogicalPlan::Projection(list)) = (&function.returns, &rows.plan)
+        if let (FunctionReturns::Value(ty), LogicalPlan::Projection(list)) =
+            (&function.returns, &rows.plan)
             && *list.input == plans::one_row()
         {
-            let value = self.convert(TypedExpr::new(list.expr[0].clone().unalias(), rows.columns[0].ty.clone()), ty)?.expr;
-            let value = TypedExpr::new(condition.into_iter().fold(value, |value, condition| when(condition, value, None)), ty.clone());
-            return self.project(plans::one_row(), vec![(function.name.clone(), value)], RowOrder::default());
+            let value = self
+                .convert(
+                    TypedExpr::new(list.expr[0].clone().unalias(), rows.columns[0].ty.clone()),
+                    ty,
+                )?
+                .expr;
+            let value = TypedExpr::new(
+                condition.into_iter().fold(value, |value, condition| when(condition, value, None)),
+                ty.clone(),
+            );
+            return self.project(
+                plans::one_row(),
+                vec![(function.name.clone(), value)],
+                RowOrder::default(),
+            );
         }
-        let items = rows.columns.iter().zip(declared).map(|(column, (name, ty))| Ok((name, self.convert(column.as_written(), &ty)?)));
+        let items = rows
+            .columns
+            .iter()
+            .zip(declared)
+            .map(|(column, (name, ty))| Ok((name, self.convert(column.as_written(), &ty)?)));
         let items = items.collect::<Result<_>>()?;
         self.project(plans::filter(rows.plan, condition)?, items, rows.order)
     }
 
     /// The body as a lateral subquery of one row that holds the arguments.
-    fn with_computed_arguments(&mut self, function: &FunctionDef, args: Vec<TypedExpr>) -> Result<RowSet> {
-        let items = args.into_iter().map(|arg| Ok(("argument".to_owned(), TypedExpr::new(self.level().correlate(arg.expr)?, arg.ty))));
+    fn with_computed_arguments(
+        &mut self,
+        function: &FunctionDef,
+        args: Vec<TypedExpr>,
+    ) -> Result<RowSet> {
+        let items = args.into_iter().map(|arg| {
+            Ok(("argument".to_owned(), TypedExpr::new(self.level().correlate(arg.expr)?, arg.ty)))
+        });
         let items = items.collect::<Result<_>>()?;
         let row = FromItem::named(self.project(plans::one_row(), items, RowOrder::default())?, "");
         self.enter(&row, "FROM");
-        let body = self.function_rows(function, row.scope.columns.iter().map(|column| column.value()).collect())?;
+        let body = self.function_rows(
+            function,
+            row.scope.columns.iter().map(|column| column.value()).collect(),
+        )?;
         self.leave();
         let (items, order) = (body.items(), body.order.clone());
-        let joined = self.join(row, FromItem::named(body, ""), JoinType::Inner, &JoinConstraint::None, 0)?;
+        let joined =
+            self.join(row, FromItem::named(body, ""), JoinType::Inner, &JoinConstraint::None, 0)?;
         self.project(joined.plan, items, order)
     }
 
     /// A call in FROM; `None`: the function returns one value, or is not written in SQL.
-    pub fn function_table(&mut self, function: &FunctionDef, args: &[FunctionArg]) -> Result<Option<RowSet>> {
-        let (FunctionReturns::Rows(_), None) = (&function.returns, &function.procedural) else { return Ok(None) };
+    pub fn function_table(
+        &mut self,
+        function: &FunctionDef,
+        args: &[FunctionArg],
+    ) -> Result<Option<RowSet>> {
+        let (FunctionReturns::Rows(_), None) = (&function.returns, &function.procedural) else {
+            return Ok(None);
+        };
         self.level().clause = "arguments of a table function";
-        self.function_arguments(function, args).and_then(|args| self.function_rows(function, args)).map(Some)
+        self.function_arguments(function, args)
+            .and_then(|args| self.function_rows(function, args))
+            .map(Some)
     }
 
-    pub(super) fn function_value(&mut self, function: &FunctionDef, args: &[FunctionArg]) -> Result<TypedExpr> {
-        let mut rows = self.function_arguments(function, args).and_then(|args| self.function_rows(function, args))?;
+    pub(super) fn function_value(
+        &mut self,
+        function: &FunctionDef,
+        args: &[FunctionArg],
+    ) -> Result<TypedExpr> {
+        let mut rows = self
+            .function_arguments(function, args)
+            .and_then(|args| self.function_rows(function, args))?;
         if let FunctionReturns::Value(_) = function.returns {
             return self.inlined(&rows)?.map_or_else(|| self.scalar(rows), Ok);
         }

@@ -13,7 +13,9 @@ use sqlparser::ast::{Expr as Sql, Query};
 
 /// Wraps an expression so that the optimizer cannot see through it.
 pub(crate) fn opaque(expr: Expr) -> Expr {
-    registry::native_function(registry::CELL).expect("the binder's functions are registered").call(vec![expr])
+    registry::native_function(registry::CELL)
+        .expect("the binder's functions are registered")
+        .call(vec![expr])
 }
 
 fn only_column(rows: &RowSet) -> Result<TypedExpr> {
@@ -26,18 +28,23 @@ fn only_column(rows: &RowSet) -> Result<TypedExpr> {
 impl QueryBinder<'_> {
     pub(super) fn sublink(&mut self, node: &Sql) -> Result<TypedExpr> {
         let is_listed = self.level().clause == "SELECT";
-        if let Some((_, known)) = self.level().subqueries.iter().find(|(earlier, _)| is_listed && earlier == node) {
+        if let Some((_, known)) =
+            self.level().subqueries.iter().find(|(earlier, _)| is_listed && earlier == node)
+        {
             return Ok(known.clone());
         }
         let value = match node {
             Sql::Subquery(query) => self.query(query).and_then(|rows| self.scalar(rows))?,
             Sql::Exists { subquery, negated } => match self.query(subquery)?.plan {
                 plan if plans::is_ungrouped_aggregate(&plan) => TypedExpr::boolean(lit(!negated)),
-                plan => TypedExpr::boolean(Expr::Exists(Exists::new(self.subquery(plan), *negated))),
+                plan => {
+                    TypedExpr::boolean(Expr::Exists(Exists::new(self.subquery(plan), *negated)))
+                }
             },
-            Sql::InSubquery { expr, subquery, negated } => {
-                self.expr(expr).and_then(|left| self.quantified_subquery(left, "=", subquery, false))?.negated_if(*negated)
-            }
+            Sql::InSubquery { expr, subquery, negated } => self
+                .expr(expr)
+                .and_then(|left| self.quantified_subquery(left, "=", subquery, false))?
+                .negated_if(*negated),
             _ => return Err(Error::internal("a subquery was expected")),
         };
         if is_listed {
@@ -50,8 +57,13 @@ impl QueryBinder<'_> {
     pub(super) fn inlined(&mut self, rows: &RowSet) -> Result<Option<TypedExpr>> {
         let value = only_column(rows)?;
         match &rows.plan {
-            LogicalPlan::Projection(list) if list.expr.len() == 1 && *list.input == plans::one_row() => {
-                Ok(Some(TypedExpr { expr: self.level().localize(list.expr[0].clone().unalias())?, ..value }))
+            LogicalPlan::Projection(list)
+                if list.expr.len() == 1 && *list.input == plans::one_row() =>
+            {
+                Ok(Some(TypedExpr {
+                    expr: self.level().localize(list.expr[0].clone().unalias())?,
+                    ..value
+                }))
             }
             _ => Ok(None),
         }
@@ -59,12 +71,16 @@ impl QueryBinder<'_> {
 
     pub(super) fn scalar(&mut self, rows: RowSet) -> Result<TypedExpr> {
         // An uncorrelated volatile one is evaluated once.
-        if let Some(value) = self.inlined(&rows)?.filter(|value| !value.expr.is_volatile() || value.expr.any_column_refs()) {
+        if let Some(value) = self
+            .inlined(&rows)?
+            .filter(|value| !value.expr.is_volatile() || value.expr.any_column_refs())
+        {
             return Ok(value);
         }
         let (value, plan) = (only_column(&rows)?, rows.into_plan()?);
         // DataFusion would take it for NOT NULL, although it is NULL without a row. A column can also become so by constant folding.
-        let looks_not_null = !(plan.schema().field(0).is_nullable() && self.binder.for_view) && !plans::is_ungrouped_aggregate(&plan);
+        let looks_not_null = !(plan.schema().field(0).is_nullable() && self.binder.for_view)
+            && !plans::is_ungrouped_aggregate(&plan);
         let expr = Expr::ScalarSubquery(self.subquery(plan));
         Ok(TypedExpr { expr: if looks_not_null { opaque(expr) } else { expr }, ..value })
     }
@@ -77,7 +93,9 @@ impl QueryBinder<'_> {
             _ => return self.expr(expr),
         };
         let rows = self.query(query)?;
-        let fields = rows.columns.iter().map(|c| Ok((c.name.clone(), self.scalar(RowSet { columns: vec![c.clone()], ..rows.clone() })?)));
+        let fields = rows.columns.iter().map(|c| {
+            Ok((c.name.clone(), self.scalar(RowSet { columns: vec![c.clone()], ..rows.clone() })?))
+        });
         fields.collect::<Result<_>>().and_then(|fields| self.row(fields))
     }
 
@@ -92,23 +110,38 @@ impl QueryBinder<'_> {
         let column = self.fresh("array");
         let plan = plans::aggregate(rows.plan, Vec::new(), vec![call.alias(&column.name)])?;
         let array = TypedExpr::new(Expr::Column(column), DataType::new_list(value.ty, true));
-        let array = self.call("coalesce", vec![array, TypedExpr::untyped(Some("{}"))])?.with_detail(detail);
-        self.project(plan, vec![("array".into(), array)], Default::default()).and_then(|rows| self.scalar(rows))
+        let array =
+            self.call("coalesce", vec![array, TypedExpr::untyped(Some("{}"))])?.with_detail(detail);
+        self.project(plan, vec![("array".into(), array)], Default::default())
+            .and_then(|rows| self.scalar(rows))
     }
 
-    pub(super) fn quantified_subquery(&mut self, left: TypedExpr, symbol: &str, query: &Query, all: bool) -> Result<TypedExpr> {
+    pub(super) fn quantified_subquery(
+        &mut self,
+        left: TypedExpr,
+        symbol: &str,
+        query: &Query,
+        all: bool,
+    ) -> Result<TypedExpr> {
         let rows = self.query(query)?;
-        let width = if let TypeDetail::Row(fields) = &left.flavor { Some(fields.len()) } else { None };
+        let width =
+            if let TypeDetail::Row(fields) = &left.flavor { Some(fields.len()) } else { None };
         if rows.columns.len() != width.unwrap_or(1) {
             let amount = if rows.columns.len() > width.unwrap_or(1) { "many" } else { "few" };
-            return Err(Error::user(SqlState::SYNTAX_ERROR, format!("subquery has too {amount} columns")));
+            return Err(Error::user(
+                SqlState::SYNTAX_ERROR,
+                format!("subquery has too {amount} columns"),
+            ));
         }
         if width.is_none() && plans::is_ungrouped_aggregate(&rows.plan) {
             return self.scalar(rows).and_then(|right| self.operator(symbol, left, right));
         }
         if let (None, Some(op)) = (width, comparison(symbol)) {
             let mut sides = self.comparable(symbol, vec![left, only_column(&rows)?])?;
-            let plan = plans::project(rows.plan, vec![sides.remove(1).alias(self.fresh(&rows.columns[0].name).name)])?;
+            let plan = plans::project(
+                rows.plan,
+                vec![sides.remove(1).alias(self.fresh(&rows.columns[0].name).name)],
+            )?;
             let quantifier = if all { SetQuantifier::All } else { SetQuantifier::Any };
             return Ok(TypedExpr::boolean(Expr::SetComparison(SetComparison::new(
                 Box::new(sides.remove(0)),
@@ -119,8 +152,11 @@ impl QueryBinder<'_> {
         }
         // EXISTS of a row that decides. The opaque call tells decorrelation that an unknown comparison makes the result NULL.
         let right = if width.is_some() { self.row(rows.items())? } else { only_column(&rows)? };
-        let decides =
-            if all && symbol == "<>" { self.operator("=", left, right)? } else { self.operator(symbol, left, right)?.negated_if(all) };
+        let decides = if all && symbol == "<>" {
+            self.operator("=", left, right)?
+        } else {
+            self.operator(symbol, left, right)?.negated_if(all)
+        };
         self.inference.correlated = true;
         let plan = plans::filter(rows.plan, Some(opaque(self.level().correlate(decides.expr)?)))?;
         Ok(TypedExpr::boolean(Expr::Exists(Exists::new(self.subquery(plan), all))))

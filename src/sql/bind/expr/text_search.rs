@@ -22,22 +22,36 @@ impl QueryBinder<'_> {
 
     fn default_config(&self) -> Result<TypedExpr> {
         let setting = self.binder.context.settings.get("default_text_search_config");
-        let name = setting.map_or(Ok(DEFAULT_CONFIG), |name| TextSearchConfig::named(name).map(|config| config.name))?;
+        let name = setting.map_or(Ok(DEFAULT_CONFIG), |name| {
+            TextSearchConfig::named(name).map(|config| config.name)
+        })?;
         // A definition is bound again later, in other sessions.
         if self.binder.for_view && name != DEFAULT_CONFIG {
-            return Err(Error::user(SqlState::INVALID_OBJECT_DEFINITION, "a stored definition cannot use default_text_search_config")
-                .with_hint(format!("Pass '{name}' as the first argument, or reset the setting.")));
+            return Err(Error::user(
+                SqlState::INVALID_OBJECT_DEFINITION,
+                "a stored definition cannot use default_text_search_config",
+            )
+            .with_hint(format!("Pass '{name}' as the first argument, or reset the setting.")));
         }
         Ok(TypedExpr::literal(name))
     }
 
     /// Completes the arguments of a call. Returns its value if that needs no function.
-    pub(super) fn text_search_call(&mut self, name: &str, args: &mut Vec<TypedExpr>) -> Result<Option<TypedExpr>> {
+    pub(super) fn text_search_call(
+        &mut self,
+        name: &str,
+        args: &mut Vec<TypedExpr>,
+    ) -> Result<Option<TypedExpr>> {
         let has_config = match (name, args.as_slice()) {
             ("get_current_ts_config", []) => return self.default_config().map(Some),
-            ("to_tsvector" | "to_tsquery" | "plainto_tsquery" | "phraseto_tsquery" | "websearch_to_tsquery", [_, rest @ ..]) => {
-                !rest.is_empty()
-            }
+            (
+                "to_tsvector"
+                | "to_tsquery"
+                | "plainto_tsquery"
+                | "phraseto_tsquery"
+                | "websearch_to_tsquery",
+                [_, rest @ ..],
+            ) => !rest.is_empty(),
             ("ts_headline", [_, second, rest @ ..]) => !rest.is_empty() && !is_query(second),
             ("@@", [left, right]) if is_query(right) && left.is_untyped() || is_text(&left.ty) => {
                 args[0] = self.call("to_tsvector", vec![args[0].clone()])?;

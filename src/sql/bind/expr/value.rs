@@ -51,9 +51,15 @@ pub(crate) enum TypeDetail {
 impl TypeDetail {
     pub fn of(column: &ColumnDef) -> TypeDetail {
         match (&column.declared, column.length) {
-            (Some(declared), _) if declared.precision.is_none() => TypeDetail::Declared(declared.clone()),
+            (Some(declared), _) if declared.precision.is_none() => {
+                TypeDetail::Declared(declared.clone())
+            }
             (_, Some(TextLength { chars, blanks_ignored: true })) => TypeDetail::Char(chars),
-            (None, None) if column.scalar_type.is_none() && !leaf(&column.data_type).is_decimal() => TypeDetail::Plain,
+            (None, None)
+                if column.scalar_type.is_none() && !leaf(&column.data_type).is_decimal() =>
+            {
+                TypeDetail::Plain
+            }
             _ => TypeDetail::Scalar(column.sql_type().element().clone()),
         }
     }
@@ -75,7 +81,12 @@ impl TypedExpr {
 
     pub fn literal(value: impl Into<ScalarValue>) -> Self {
         let value = value.into();
-        TypedExpr { ty: value.data_type(), expr: lit(value), flavor: TypeDetail::Plain, domain: None }
+        TypedExpr {
+            ty: value.data_type(),
+            expr: lit(value),
+            flavor: TypeDetail::Plain,
+            domain: None,
+        }
     }
 
     pub fn untyped(text: Option<&str>) -> Self {
@@ -97,7 +108,14 @@ impl TypedExpr {
 
     /// The value of an integer literal.
     pub fn integer(&self) -> Option<i64> {
-        i64::try_from(self.expr.as_literal().filter(|_| self.ty.is_integer())?.cast_to(&DataType::Int64).ok()?).ok()
+        i64::try_from(
+            self.expr
+                .as_literal()
+                .filter(|_| self.ty.is_integer())?
+                .cast_to(&DataType::Int64)
+                .ok()?,
+        )
+        .ok()
     }
 
     pub fn element_type(&self) -> Option<&DataType> {
@@ -112,15 +130,18 @@ impl TypedExpr {
         match &self.flavor {
             TypeDetail::Declared(declared) => Some(declared.clone()),
             TypeDetail::Row(values)
-                if values
-                    .iter()
-                    .any(|value| !matches!(value.flavor, TypeDetail::Plain | TypeDetail::Scalar(_)) || value.has_padded_parts()) =>
+                if values.iter().any(|value| {
+                    !matches!(value.flavor, TypeDetail::Plain | TypeDetail::Scalar(_))
+                        || value.has_padded_parts()
+                }) =>
             {
                 Some(Arc::new(DeclaredType {
                     fields: values
                         .iter()
                         .map(|value| ColumnDef {
-                            scalar_type: if let TypeDetail::Scalar(of @ SqlType::Char(Some(_))) = &value.flavor {
+                            scalar_type: if let TypeDetail::Scalar(of @ SqlType::Char(Some(_))) =
+                                &value.flavor
+                            {
                                 Some(of.clone())
                             } else {
                                 None
@@ -138,7 +159,11 @@ impl TypedExpr {
 
     /// A column for such values: the inverse of [`TypeDetail::of`].
     pub fn definition(&self, name: &str) -> ColumnDef {
-        let length = if let TypeDetail::Char(chars @ 1..) = self.flavor { Some(TextLength { chars, blanks_ignored: true }) } else { None };
+        let length = if let TypeDetail::Char(chars @ 1..) = self.flavor {
+            Some(TextLength { chars, blanks_ignored: true })
+        } else {
+            None
+        };
         let scalar_type = match &self.flavor {
             TypeDetail::Scalar(of) => Some(of.clone()),
             TypeDetail::Char(0) => Some(SqlType::Char(None)),
@@ -146,7 +171,13 @@ impl TypedExpr {
             _ if leaf(&self.ty).is_decimal() => Some(SqlType::Numeric(None)),
             _ => None,
         };
-        ColumnDef { length, declared: self.declared(), scalar_type, domain: self.domain.clone(), ..ColumnDef::new(name, self.ty.clone()) }
+        ColumnDef {
+            length,
+            declared: self.declared(),
+            scalar_type,
+            domain: self.domain.clone(),
+            ..ColumnDef::new(name, self.ty.clone())
+        }
     }
 
     /// With the declared type of another value, or of its elements.
@@ -158,7 +189,9 @@ impl TypedExpr {
     pub fn member_detail(&self) -> Option<TypeDetail> {
         match self.flavor {
             // The length says how far elements are padded.
-            TypeDetail::Char(length) | TypeDetail::Scalar(SqlType::Char(Some(length))) if length > 0 => {
+            TypeDetail::Char(length) | TypeDetail::Scalar(SqlType::Char(Some(length)))
+                if length > 0 =>
+            {
                 Some(TypeDetail::Scalar(SqlType::Char(Some(length))))
             }
             TypeDetail::Scalar(_) => Some(self.flavor.clone().unmodified()),
@@ -168,14 +201,22 @@ impl TypedExpr {
 
     /// The same where the modifier stays: in ARRAY and subscripts.
     pub fn modified_detail(&self) -> Option<TypeDetail> {
-        if let TypeDetail::Scalar(_) = self.flavor { Some(self.flavor.clone()) } else { self.member_detail() }
+        if let TypeDetail::Scalar(_) = self.flavor {
+            Some(self.flavor.clone())
+        } else {
+            self.member_detail()
+        }
     }
 
     pub fn with_detail(self, detail: Option<TypeDetail>) -> Self {
         match detail {
             // An element of an array may have been stored with its padding.
             Some(TypeDetail::Scalar(SqlType::Char(Some(length)))) if self.ty == DataType::Utf8 => {
-                TypedExpr { expr: internal("rtrim", vec![self.expr]), flavor: TypeDetail::Char(length), ..self }
+                TypedExpr {
+                    expr: internal("rtrim", vec![self.expr]),
+                    flavor: TypeDetail::Char(length),
+                    ..self
+                }
             }
             _ => TypedExpr { flavor: detail.unwrap_or(self.flavor), ..self },
         }
@@ -190,7 +231,11 @@ impl TypedExpr {
     pub fn with_own_padding(self) -> Self {
         match (&self.flavor, &self.expr) {
             (TypeDetail::Char(0), Expr::ScalarFunction(call)) if call.name() == "rtrim" => {
-                TypedExpr { expr: call.args[0].clone(), flavor: TypeDetail::Scalar(SqlType::Char(None)), ..self }
+                TypedExpr {
+                    expr: call.args[0].clone(),
+                    flavor: TypeDetail::Scalar(SqlType::Char(None)),
+                    ..self
+                }
             }
             _ => self,
         }
@@ -199,7 +244,9 @@ impl TypedExpr {
     /// Whether it is an array or a row with `char(n)` inside.
     pub fn has_padded_parts(&self) -> bool {
         match &self.flavor {
-            TypeDetail::Row(fields) => fields.iter().any(|field| matches!(field.flavor, TypeDetail::Char(_)) || field.has_padded_parts()),
+            TypeDetail::Row(fields) => fields.iter().any(|field| {
+                matches!(field.flavor, TypeDetail::Char(_)) || field.has_padded_parts()
+            }),
             _ => self.ty.is_nested() && super::coercion::is_padded(&self.definition("")),
         }
     }
@@ -207,7 +254,10 @@ impl TypedExpr {
     /// A row constructor as an ordinary composite value.
     pub fn into_whole(self) -> Self {
         if let TypeDetail::Row(_) = self.flavor {
-            TypedExpr { flavor: self.declared().map_or(TypeDetail::Plain, TypeDetail::Declared), ..self }
+            TypedExpr {
+                flavor: self.declared().map_or(TypeDetail::Plain, TypeDetail::Declared),
+                ..self
+            }
         } else {
             self
         }
@@ -219,7 +269,9 @@ impl TypedExpr {
 
     pub fn is_larger_than(&self, nodes: usize) -> bool {
         let mut budget = 0..nodes;
-        self.expr.has(|part| !matches!(part, Expr::Literal(..) | Expr::Column(_)) && budget.next().is_none())
+        self.expr.has(|part| {
+            !matches!(part, Expr::Literal(..) | Expr::Column(_)) && budget.next().is_none()
+        })
     }
 
     pub(super) fn within_limits(self) -> Result<Self> {
@@ -232,7 +284,11 @@ pub(crate) fn null(ty: &DataType) -> Result<Expr> {
 }
 
 pub(crate) fn when(condition: Expr, then: Expr, otherwise: Option<Expr>) -> Expr {
-    Expr::Case(Case::new(None, vec![(Box::new(condition), Box::new(then))], otherwise.map(Box::new)))
+    Expr::Case(Case::new(
+        None,
+        vec![(Box::new(condition), Box::new(then))],
+        otherwise.map(Box::new),
+    ))
 }
 
 /// Calls one of the binder's own functions with arguments of the right types.
@@ -276,7 +332,11 @@ pub(crate) fn constant(expr: &Expr) -> Result<Option<ScalarValue>> {
     if expr.as_literal().is_some() || expr.has(varies) {
         return Ok(expr.as_literal().cloned());
     }
-    let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &RecordBatchOptions::new().with_row_count(Some(1)))?;
+    let row = RecordBatch::try_new_with_options(
+        Arc::new(Schema::empty()),
+        Vec::new(),
+        &RecordBatchOptions::new().with_row_count(Some(1)),
+    )?;
     let values = CompiledExpr::from_logical(expr, row.schema_ref())?.evaluate_strict(&row)?;
     ScalarValue::try_from_array(&values, 0).map(Some).map_err(from_datafusion)
 }

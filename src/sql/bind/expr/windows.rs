@@ -10,7 +10,9 @@ use crate::bind::query::{QueryBinder, RowOrder, plans, refuse};
 use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::expr::{NullTreatment, WindowFunction, WindowFunctionParams};
-use datafusion::logical_expr::{Expr, LogicalPlan, WindowFrame, WindowFrameUnits, WindowFunctionDefinition, lit};
+use datafusion::logical_expr::{
+    Expr, LogicalPlan, WindowFrame, WindowFrameUnits, WindowFunctionDefinition, lit,
+};
 use eddyline_expr::frames::{self, FrameCall};
 use eddyline_expr::functions::resolve::unknown;
 use eddyline_expr::{registry, time_frames};
@@ -21,10 +23,13 @@ const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
 
 /// Whether DataFusion computes a function correctly over a frame that it supports.
 fn is_native(name: &str, args: &[Expr], ty: &DataType, frame: &WindowFrame) -> bool {
-    let is_within = |least: i64| args.get(1).is_none_or(|count| (lit(least)..lit(1i64 << 31)).contains(count));
+    let is_within =
+        |least: i64| args.get(1).is_none_or(|count| (lit(least)..lit(1i64 << 31)).contains(count));
     match name {
         "ntile" => false,
-        "lag" | "lead" => is_within(0) && args.get(2).is_none_or(|default| default.as_literal().is_some()),
+        "lag" | "lead" => {
+            is_within(0) && args.get(2).is_none_or(|default| default.as_literal().is_some())
+        }
         "nth_value" => is_within(1),
         "first_value" | "last_value" | "count" | "min" | "max" => true,
         // Retracting a float leaves rounding errors and NaN behind.
@@ -42,13 +47,19 @@ impl QueryBinder<'_> {
         syntax: &CallSyntax<'_>,
         over: &WindowType,
     ) -> Result<TypedExpr> {
-        syntax.aggregate_part().filter(|part| *part != "*").map_or(Ok(()), |part| Err(not_an_aggregate(part, name)))?;
+        syntax
+            .aggregate_part()
+            .filter(|part| *part != "*")
+            .map_or(Ok(()), |part| Err(not_an_aggregate(part, name)))?;
         let mut window = self.window(over)?;
         if !name.ends_with("_value") {
             // Only these look at the frame, and a session is one.
             window.session = None;
-            (window.units, window.bounds, window.exclude) =
-                (WindowFrameUnits::Range, [FrameBound::Unbounded, FrameBound::Current], "others".into());
+            (window.units, window.bounds, window.exclude) = (
+                WindowFrameUnits::Range,
+                [FrameBound::Unbounded, FrameBound::Current],
+                "others".into(),
+            );
         }
         let mismatch = unknown(name, &types_of(&args));
         if let Some(count) = args.get_mut(usize::from(name != "ntile")) {
@@ -66,16 +77,27 @@ impl QueryBinder<'_> {
                 (*default, *value) = (folded(both.remove(1))?, both.remove(0));
                 value.ty.clone()
             }
-            ("lag" | "lead" | "nth_value", [value, _]) | ("lag" | "lead" | "first_value" | "last_value", [value]) => {
+            ("lag" | "lead" | "nth_value", [value, _])
+            | ("lag" | "lead" | "first_value" | "last_value", [value]) => {
                 *value = self.typed(value.clone())?;
                 value.ty.clone()
             }
             _ => return Err(mismatch),
         };
-        let flavor = args.first().map_or(super::TypeDetail::Plain, |value| value.clone().into_whole().flavor.unmodified());
-        let (function, args) = (registry::window(name).ok_or(mismatch)?, args.into_iter().map(|arg| arg.expr).collect());
-        let value = self.over_frames(function.into(), args, ty, &window, None, syntax.ignores_nulls)?;
-        if name == "ntile" { self.convert(value, &DataType::Int32) } else { self.in_sql_type(TypedExpr { flavor, ..value }) }
+        let flavor = args.first().map_or(super::TypeDetail::Plain, |value| {
+            value.clone().into_whole().flavor.unmodified()
+        });
+        let (function, args) = (
+            registry::window(name).ok_or(mismatch)?,
+            args.into_iter().map(|arg| arg.expr).collect(),
+        );
+        let value =
+            self.over_frames(function.into(), args, ty, &window, None, syntax.ignores_nulls)?;
+        if name == "ntile" {
+            self.convert(value, &DataType::Int32)
+        } else {
+            self.in_sql_type(TypedExpr { flavor, ..value })
+        }
     }
 
     pub(super) fn over_frames(
@@ -88,7 +110,8 @@ impl QueryBinder<'_> {
         ignores_nulls: bool,
     ) -> Result<TypedExpr> {
         eddyline_expr::window_limit::limit_results(&mut fun);
-        let (name, frame) = (fun.name().to_owned(), window.native_frame(self.binder.zone.is_none()));
+        let (name, frame) =
+            (fun.name().to_owned(), window.native_frame(self.binder.zone.is_none()));
         let is_native = frame.as_ref().is_some_and(|frame| is_native(&name, &args, &ty, frame));
         let mut params = WindowFunctionParams {
             args,
@@ -123,8 +146,13 @@ impl QueryBinder<'_> {
         }
         let mut call = Expr::from(WindowFunction { fun, params });
         self.level().check_calls(&call, "window function arguments")?;
-        if let (Some((session, ty)), Expr::WindowFunction(function)) = (window.session.clone(), &mut call) {
-            function.params.partition_by.push(self.hoist(self.levels.len() - 1, CallKind::Window, "session_end", session, ty)?.expr);
+        if let (Some((session, ty)), Expr::WindowFunction(function)) =
+            (window.session.clone(), &mut call)
+        {
+            function.params.partition_by.push(
+                self.hoist(self.levels.len() - 1, CallKind::Window, "session_end", session, ty)?
+                    .expr,
+            );
         }
         self.hoist(self.levels.len() - 1, CallKind::Window, &name, call, ty)
     }
@@ -133,9 +161,12 @@ impl QueryBinder<'_> {
         Ok(match window.order.as_slice() {
             [] => (lit(true), SortOptions::default()),
             [(key, _)] => (key.expr.clone(), SortOptions::new(!key.asc, key.nulls_first)),
-            keys => {
-                (equality_key(self.row(keys.iter().map(|(_, value)| ("key".to_owned(), value.clone())).collect())?), SortOptions::default())
-            }
+            keys => (
+                equality_key(self.row(
+                    keys.iter().map(|(_, value)| ("key".to_owned(), value.clone())).collect(),
+                )?),
+                SortOptions::default(),
+            ),
         })
     }
 
@@ -146,12 +177,17 @@ impl QueryBinder<'_> {
             FrameBound::Preceding(offset) => ("preceding", offset.clone()),
             FrameBound::Following(offset) => ("following", offset.clone()),
         };
-        let Some((key, value)) = window.order.first().filter(|_| window.has_range_offset()) else { return Ok((kind, offset.expr)) };
+        let Some((key, value)) = window.order.first().filter(|_| window.has_range_offset()) else {
+            return Ok((kind, offset.expr));
+        };
         let adds = key.asc == (kind == "following");
-        let mut bound = self.operator(if adds { "+" } else { "-" }, value.clone(), offset.clone())?;
+        let mut bound =
+            self.operator(if adds { "+" } else { "-" }, value.clone(), offset.clone())?;
         if self.is_special_number(&offset, "Infinity")? {
             // Where two infinities would give NaN, PostgreSQL lets the bound admit every number.
-            let infinity = |is_positive: bool| TypedExpr::untyped(Some(if is_positive { "Infinity" } else { "-Infinity" }));
+            let infinity = |is_positive: bool| {
+                TypedExpr::untyped(Some(if is_positive { "Infinity" } else { "-Infinity" }))
+            };
             let cancels = self.operator("=", value.clone(), infinity(!adds))?.expr;
             let edge = self.convert(infinity(key.asc == is_end), &bound.ty)?.expr;
             bound.expr = when(cancels, edge, Some(bound.expr));
@@ -160,7 +196,11 @@ impl QueryBinder<'_> {
     }
 
     /// Computes the window calls of the innermost query, with one plan node for each partition and order.
-    pub fn apply_windows(&mut self, mut plan: LogicalPlan, input_order: &RowOrder) -> Result<LogicalPlan> {
+    pub fn apply_windows(
+        &mut self,
+        mut plan: LogicalPlan,
+        input_order: &RowOrder,
+    ) -> Result<LogicalPlan> {
         let mut nodes: Vec<(_, Vec<Expr>)> = Vec::new();
         for call in self.level().take_calls(CallKind::Window) {
             let Expr::WindowFunction(mut function) = call.expr else { continue };
@@ -171,8 +211,10 @@ impl QueryBinder<'_> {
             if function.params.order_by.is_empty() && !is_total && !RANKS.contains(&name) {
                 function.params.order_by = self.rely_on(input_order);
             }
-            let gap = time_frames::session_of(&Expr::WindowFunction(function.clone())).map(|(_, gap)| gap);
-            let keys = (function.params.partition_by.clone(), function.params.order_by.clone(), gap);
+            let gap = time_frames::session_of(&Expr::WindowFunction(function.clone()))
+                .map(|(_, gap)| gap);
+            let keys =
+                (function.params.partition_by.clone(), function.params.order_by.clone(), gap);
             let call = Expr::WindowFunction(function).alias(call.column.name);
             match nodes.iter_mut().find(|(known, _)| *known == keys) {
                 Some((_, calls)) => calls.push(call),

@@ -20,18 +20,22 @@ pub(crate) fn bind_query(binder: &Binder<'_>, query: &Query) -> Result<SelectQue
 fn with_names(query: &Query, output: &SchemaRef) -> SchemaRef {
     let SetExpr::Select(select) = query.body.as_ref() else { return output.clone() };
     let of_names = |item: &SelectItem| {
-        let (SelectItem::UnnamedExpr(Expr::Function(f)) | SelectItem::ExprWithAlias { expr: Expr::Function(f), .. }) = item else {
+        let (SelectItem::UnnamedExpr(Expr::Function(f))
+        | SelectItem::ExprWithAlias { expr: Expr::Function(f), .. }) = item
+        else {
             return false;
         };
-        f.name.to_string().eq_ignore_ascii_case("array_agg") && f.args.to_string().to_lowercase().trim_end_matches(')').ends_with("attname")
+        f.name.to_string().eq_ignore_ascii_case("array_agg")
+            && f.args.to_string().to_lowercase().trim_end_matches(')').ends_with("attname")
     };
     if select.projection.len() != output.fields().len() || !select.projection.iter().any(of_names) {
         return output.clone();
     }
     let name_array = WireColumn { type_oid: Some(1003), ..WireColumn::default() };
-    let fields = output.fields().iter().zip(&select.projection).map(|(field, item)| match of_names(item) {
-        true => Arc::new(Field::clone(field).with_metadata(name_array.to_metadata())),
-        false => field.clone(),
-    });
+    let fields =
+        output.fields().iter().zip(&select.projection).map(|(field, item)| match of_names(item) {
+            true => Arc::new(Field::clone(field).with_metadata(name_array.to_metadata())),
+            false => field.clone(),
+        });
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }

@@ -37,7 +37,8 @@ fn invalid_recursion(message: String) -> Error {
 
 /// Explains why a recursive query's own name was not found.
 fn misplaced(error: Error, name: &str, fault: &str) -> Error {
-    let is_own = error.sqlstate() == SqlState::UNDEFINED_TABLE && error.message() == format!("relation \"{name}\" does not exist");
+    let is_own = error.sqlstate() == SqlState::UNDEFINED_TABLE
+        && error.message() == format!("relation \"{name}\" does not exist");
     if is_own { invalid_recursion(format!("recursive query \"{name}\" {fault}")) } else { error }
 }
 
@@ -60,11 +61,13 @@ fn mentioned(query: &ast::Query) -> BTreeSet<String> {
 
 /// The items of WITH RECURSIVE, each after those that it reads, and whether it mentions itself.
 fn by_dependency(items: &[ast::Cte]) -> Vec<(&ast::Cte, bool)> {
-    let mut pending: Vec<_> = items.iter().map(|item| (item, folded(&item.alias.name), mentioned(&item.query))).collect();
+    let mut pending: Vec<_> =
+        items.iter().map(|item| (item, folded(&item.alias.name), mentioned(&item.query))).collect();
     let mut sorted = Vec::new();
     while !pending.is_empty() {
-        let is_ready =
-            |(_, own, reads): &(_, String, BTreeSet<String>)| pending.iter().all(|(_, name, _)| name == own || !reads.contains(name));
+        let is_ready = |(_, own, reads): &(_, String, BTreeSet<String>)| {
+            pending.iter().all(|(_, name, _)| name == own || !reads.contains(name))
+        };
         let (item, name, reads) = pending.remove(pending.iter().position(is_ready).unwrap_or(0));
         sorted.push((item, reads.contains(&name)));
     }
@@ -75,7 +78,13 @@ fn by_dependency(items: &[ast::Cte]) -> Vec<(&ast::Cte, bool)> {
 fn with_plain_fields(term: Arc<LogicalPlan>) -> Result<Arc<LogicalPlan>> {
     let is_plain = |field: &Field| field.is_nullable() && field.metadata().is_empty();
     let columns = plans::columns(&term).into_iter().zip(term.schema().fields());
-    let exprs = columns.map(|(value, field)| if is_plain(field) { value } else { opaque(value).alias(field.name()) }).collect();
+    let exprs = columns
+        .map(
+            |(value, field)| {
+                if is_plain(field) { value } else { opaque(value).alias(field.name()) }
+            },
+        )
+        .collect();
     plans::project(Arc::unwrap_or_clone(term), exprs).map(Arc::new)
 }
 
@@ -89,19 +98,37 @@ impl QueryBinder<'_> {
     pub fn with(&mut self, with: Option<&ast::With>) -> Result<()> {
         let Some(ast::With { with_token: _, recursive, cte_tables }) = with else { return Ok(()) };
         let outer = self.ctes.len();
-        let items = if *recursive { by_dependency(cte_tables) } else { cte_tables.iter().map(|item| (item, false)).collect() };
+        let items = if *recursive {
+            by_dependency(cte_tables)
+        } else {
+            cte_tables.iter().map(|item| (item, false)).collect()
+        };
         // MATERIALIZED changes a result only with volatile functions, which `common_table` checks.
-        for (ast::Cte { alias, query, from, materialized: _, closing_paren_token: _ }, is_recursive) in items {
-            let traversal = from.as_ref().map(|name| TraversalClauses::of(name).ok_or_else(|| unsupported("WITH ... FROM"))).transpose()?;
+        for (
+            ast::Cte { alias, query, from, materialized: _, closing_paren_token: _ },
+            is_recursive,
+        ) in items
+        {
+            let traversal = from
+                .as_ref()
+                .map(|name| TraversalClauses::of(name).ok_or_else(|| unsupported("WITH ... FROM")))
+                .transpose()?;
             if traversal.is_some() && !is_recursive {
-                return Err(self.locate(Error::user(SqlState::SYNTAX_ERROR, "WITH query is not recursive"), alias));
+                return Err(self.locate(
+                    Error::user(SqlState::SYNTAX_ERROR, "WITH query is not recursive"),
+                    alias,
+                ));
             }
             let is_top = self.steps.is_some() && self.nesting == 1;
             let name = folded(&alias.name);
             if self.ctes[outer..].iter().any(|earlier| earlier.name == name) {
-                return Err(
-                    self.locate(Error::user(SqlState("42712"), format!("WITH query name \"{name}\" specified more than once")), alias)
-                );
+                return Err(self.locate(
+                    Error::user(
+                        SqlState("42712"),
+                        format!("WITH query name \"{name}\" specified more than once"),
+                    ),
+                    alias,
+                ));
             }
             let mut rows = match modification_in(query).filter(|_| is_top) {
                 Some(statement) => {
@@ -113,9 +140,10 @@ impl QueryBinder<'_> {
                     self.ctes.truncate(visible);
                     rows
                 }
-                None if is_recursive => {
-                    Some(self.recursive(alias, query, &traversal.unwrap_or_default()).map_err(|e| self.locate(e, alias))?)
-                }
+                None if is_recursive => Some(
+                    self.recursive(alias, query, &traversal.unwrap_or_default())
+                        .map_err(|e| self.locate(e, alias))?,
+                ),
                 None => Some(self.query(query)?),
             };
             if let Some(rows) = &mut rows {
@@ -134,50 +162,77 @@ impl QueryBinder<'_> {
     }
 
     pub(super) fn common_table(&mut self, name: &str) -> Result<Option<RowSet>> {
-        let Some(table) = self.ctes.iter_mut().rev().find(|table| table.name == name) else { return Ok(None) };
-        let rows =
-            table.rows.clone().ok_or_else(|| Error::unsupported(format!("WITH query \"{name}\" does not have a RETURNING clause")))?;
+        let Some(table) = self.ctes.iter_mut().rev().find(|table| table.name == name) else {
+            return Ok(None);
+        };
+        let rows = table.rows.clone().ok_or_else(|| {
+            Error::unsupported(format!("WITH query \"{name}\" does not have a RETURNING clause"))
+        })?;
         table.references += 1;
         if table.references == 2 && is_volatile(&rows.plan) {
             // A statement with steps is bound again, and computes the query once.
             self.inference.shares_volatile |= self.steps.is_some();
-            return Err(
-                unsupported("a second reference to a WITH query that calls a volatile function").with_hint("Use a temporary table.")
-            );
+            return Err(unsupported(
+                "a second reference to a WITH query that calls a volatile function",
+            )
+            .with_hint("Use a temporary table."));
         }
         let items = rows.items();
         let mut copy = self.project(rows.plan, items, rows.order)?;
-        copy.columns.iter_mut().zip(&rows.columns).for_each(|(column, original)| column.hidden = original.hidden);
+        copy.columns
+            .iter_mut()
+            .zip(&rows.columns)
+            .for_each(|(column, original)| column.hidden = original.hidden);
         Ok(Some(copy))
     }
 
-    fn recursive(&mut self, alias: &ast::TableAlias, query: &ast::Query, traversal: &TraversalClauses) -> Result<RowSet> {
+    fn recursive(
+        &mut self,
+        alias: &ast::TableAlias,
+        query: &ast::Query,
+        traversal: &TraversalClauses,
+    ) -> Result<RowSet> {
         let name = folded(&alias.name);
         let (left, quantifier, right) = match query.body.as_ref() {
-            SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } => (left, *set_quantifier, right),
+            SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } => {
+                (left, *set_quantifier, right)
+            }
             _ => {
-                return self
-                    .query(query)
-                    .map_err(|e| misplaced(e, &name, "does not have the form non-recursive-term UNION [ALL] recursive-term"));
+                return self.query(query).map_err(|e| {
+                    misplaced(
+                        e,
+                        &name,
+                        "does not have the form non-recursive-term UNION [ALL] recursive-term",
+                    )
+                });
             }
         };
         refuse(&[
             (query.order_by.is_some(), "ORDER BY in a recursive query"),
             (query.limit_clause.is_some() || query.fetch.is_some(), "LIMIT in a recursive query"),
             (!query.locks.is_empty() || query.for_clause.is_some(), "FOR in a recursive query"),
-            (!matches!(quantifier, SetQuantifier::None | SetQuantifier::Distinct | SetQuantifier::All), "BY NAME in a recursive query"),
+            (
+                !matches!(
+                    quantifier,
+                    SetQuantifier::None | SetQuantifier::Distinct | SetQuantifier::All
+                ),
+                "BY NAME in a recursive query",
+            ),
         ])?;
         let visible = self.ctes.len();
         self.nesting += 1;
         self.with(query.with.as_ref())?;
-        let mut first = self.set_expr(left).map_err(|e| misplaced(e, &name, "must not refer to itself in its non-recursive term"))?;
+        let mut first = self.set_expr(left).map_err(|e| {
+            misplaced(e, &name, "must not refer to itself in its non-recursive term")
+        })?;
         first.columns = renamed(first.columns, alias)?;
         let width = first.columns.len();
         let first = self.traversed(first, traversal, None)?;
         let right = &super::traversal::carrying(right, &name, &first.columns[width..])?;
         let work_name = self.fresh(&name).name;
         // Exact numbers have a precision here that PostgreSQL's lack. It is widened until it holds what the recursive term returns.
-        let mut types: Vec<DataType> = first.columns.iter().map(|column| column.ty.clone()).collect();
+        let mut types: Vec<DataType> =
+            first.columns.iter().map(|column| column.ty.clone()).collect();
         let (term, references) = loop {
             let mut rows = self.work_table(&work_name, &first.columns, &types)?;
             rows.columns[width..].iter_mut().for_each(|column| column.hidden = true);
@@ -185,10 +240,17 @@ impl QueryBinder<'_> {
             let term = self.set_expr(right)?;
             let references = self.ctes.pop().map_or(0, |table| table.references);
             if term.columns.len() != types.len() {
-                return Err(Error::user(SqlState::SYNTAX_ERROR, "each UNION query must have the same number of columns"));
+                return Err(Error::user(
+                    SqlState::SYNTAX_ERROR,
+                    "each UNION query must have the same number of columns",
+                ));
             }
             let term = self.traversed(term, traversal, Some(&first.columns[..width]))?;
-            let wider: Vec<DataType> = types.iter().zip(&term.columns).map(|(ty, column)| widened(ty, &column.ty)).collect();
+            let wider: Vec<DataType> = types
+                .iter()
+                .zip(&term.columns)
+                .map(|(ty, column)| widened(ty, &column.ty))
+                .collect();
             if std::mem::replace(&mut types, wider) == types {
                 break (term, references);
             }
@@ -198,16 +260,28 @@ impl QueryBinder<'_> {
         match references {
             0 => return self.set_operation(SetOperator::Union, quantifier, first, term),
             1 if plans::is_ungrouped_aggregate(&term.plan) => {
-                return Err(invalid_recursion("aggregate functions are not allowed in a recursive query's recursive term".into()));
+                return Err(invalid_recursion(
+                    "aggregate functions are not allowed in a recursive query's recursive term"
+                        .into(),
+                ));
             }
             1 => {}
-            _ => return Err(invalid_recursion(format!("recursive reference to query \"{name}\" must not appear more than once"))),
+            _ => {
+                return Err(invalid_recursion(format!(
+                    "recursive reference to query \"{name}\" must not appear more than once"
+                )));
+            }
         }
         let is_distinct = quantifier != SetQuantifier::All;
         let start = self.term(first.clone(), &first.columns, &types, is_distinct)?;
         let step = self.term(term, &first.columns, &types, is_distinct)?;
-        let (start, step) = if self.binder.for_view { (start, step) } else { (with_plain_fields(start)?, with_plain_fields(step)?) };
-        let plan = RecursiveQuery::try_new(work_name, start, step, is_distinct).map_err(from_datafusion)?;
+        let (start, step) = if self.binder.for_view {
+            (start, step)
+        } else {
+            (with_plain_fields(start)?, with_plain_fields(step)?)
+        };
+        let plan = RecursiveQuery::try_new(work_name, start, step, is_distinct)
+            .map_err(from_datafusion)?;
         let columns = first
             .columns
             .into_iter()
@@ -222,20 +296,42 @@ impl QueryBinder<'_> {
         Ok(RowSet { plan: LogicalPlan::RecursiveQuery(plan), columns, order: RowOrder::default() })
     }
 
-    fn term(&mut self, rows: RowSet, names: &[ScopeColumn], types: &[DataType], is_distinct: bool) -> Result<Arc<LogicalPlan>> {
+    fn term(
+        &mut self,
+        rows: RowSet,
+        names: &[ScopeColumn],
+        types: &[DataType],
+        is_distinct: bool,
+    ) -> Result<Arc<LogicalPlan>> {
         let cells = rows.columns.iter().zip(names).zip(types);
         let exprs = cells.map(|((column, name), ty)| {
             let value = self.convert(column.as_written(), ty)?;
             // A view finds duplicates by their bytes, and a growing scale would never end a cycle.
-            let value = if self.binder.for_view && is_distinct && *ty == NUMERIC { self.call("trim_scale", vec![value])? } else { value };
+            let value = if self.binder.for_view && is_distinct && *ty == NUMERIC {
+                self.call("trim_scale", vec![value])?
+            } else {
+                value
+            };
             Ok(value.expr.alias(&name.column.name))
         });
         plans::project(rows.plan, exprs.collect::<Result<_>>()?).map(Arc::new)
     }
 
-    fn work_table(&mut self, name: &str, columns: &[ScopeColumn], types: &[DataType]) -> Result<RowSet> {
-        let fields: Vec<Field> = columns.iter().zip(types).map(|(column, ty)| Field::new(&column.column.name, ty.clone(), true)).collect();
-        let mut rows = super::from::scan(name, provider_as_source(Arc::new(CteWorkTable::new(name, Arc::new(Schema::new(fields))))))?;
+    fn work_table(
+        &mut self,
+        name: &str,
+        columns: &[ScopeColumn],
+        types: &[DataType],
+    ) -> Result<RowSet> {
+        let fields: Vec<Field> = columns
+            .iter()
+            .zip(types)
+            .map(|(column, ty)| Field::new(&column.column.name, ty.clone(), true))
+            .collect();
+        let mut rows = super::from::scan(
+            name,
+            provider_as_source(Arc::new(CteWorkTable::new(name, Arc::new(Schema::new(fields))))),
+        )?;
         for (column, first) in rows.columns.iter_mut().zip(columns) {
             // The recursive term may return longer text.
             let flavor = first
@@ -252,8 +348,12 @@ impl QueryBinder<'_> {
 fn widened(current: &DataType, returned: &DataType) -> DataType {
     use eddyline_expr::operators::types::common_type;
     match (current, returned) {
-        _ if current.is_exact_number() && returned.is_sql_numeric() && current != returned => NUMERIC,
-        _ if current.is_number() => common_type(current, returned).unwrap_or_else(|| current.clone()),
+        _ if current.is_exact_number() && returned.is_sql_numeric() && current != returned => {
+            NUMERIC
+        }
+        _ if current.is_number() => {
+            common_type(current, returned).unwrap_or_else(|| current.clone())
+        }
         (DataType::List(own), DataType::List(other)) if own.data_type().is_sql_numeric() => {
             DataType::new_list(widened(own.data_type(), other.data_type()), true)
         }

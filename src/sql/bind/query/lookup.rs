@@ -24,7 +24,11 @@ pub(crate) fn recognise(plan: &LogicalPlan, catalog: &Catalog) -> Option<KeyLook
     };
     let mut equal = BTreeMap::new();
     let (relation, columns) = walk(plan, catalog, &mut equal)?;
-    let by_index = || catalog.indexes(relation.id).find_map(|index| by_key(index, catalog, &equal, &columns, limit));
+    let by_index = || {
+        catalog
+            .indexes(relation.id)
+            .find_map(|index| by_key(index, catalog, &equal, &columns, limit))
+    };
     by_key(relation, catalog, &equal, &columns, limit).or_else(by_index)
 }
 
@@ -37,13 +41,16 @@ fn by_key(
     limit: Option<usize>,
 ) -> Option<KeyLookup> {
     let table = catalog.rows_table(relation).filter(|table| table.has_canonical_numbers())?;
-    let key: Vec<LookupValue> = table.key_columns().iter().map_while(|column| equal.get(column).cloned()).collect();
+    let key: Vec<LookupValue> =
+        table.key_columns().iter().map_while(|column| equal.get(column).cloned()).collect();
     // A condition that is left over, or a prefix that does not name its vnode, is for the query engine.
     if key.len() != equal.len() || key.is_empty() || key.len() < table.distribution {
         return None;
     }
     // Multiplicities are stored apart from the columns: the query engine knows how to read them. An index may lack new columns.
-    if table.schema.fields().len() != relation.columns.len() || columns.iter().any(|column| *column >= relation.columns.len()) {
+    if table.schema.fields().len() != relation.columns.len()
+        || columns.iter().any(|column| *column >= relation.columns.len())
+    {
         return None;
     }
     let whole_key = key.len() == table.key.len();
@@ -58,15 +65,24 @@ fn count(expr: &Expr) -> Option<usize> {
 }
 
 /// The relation that a plan reads and which of its columns the plan's columns are. Equalities are put into `equal` by column.
-fn walk<'c>(plan: &LogicalPlan, catalog: &'c Catalog, equal: &mut BTreeMap<usize, LookupValue>) -> Option<(&'c Relation, Vec<usize>)> {
+fn walk<'c>(
+    plan: &LogicalPlan,
+    catalog: &'c Catalog,
+    equal: &mut BTreeMap<usize, LookupValue>,
+) -> Option<(&'c Relation, Vec<usize>)> {
     match plan {
         LogicalPlan::TableScan(scan) => {
             let source = scan.source.downcast_ref::<RelationSource>()?;
-            if !scan.filters.is_empty() || scan.fetch.is_some() || source.as_of.is_some() || source.skips_locked {
+            if !scan.filters.is_empty()
+                || scan.fetch.is_some()
+                || source.as_of.is_some()
+                || source.skips_locked
+            {
                 return None;
             }
             let relation = catalog.relations.get(&ObjectId(source.relation.0))?;
-            let columns = scan.projection.clone().unwrap_or_else(|| (0..relation.columns.len()).collect());
+            let columns =
+                scan.projection.clone().unwrap_or_else(|| (0..relation.columns.len()).collect());
             Some((relation, columns))
         }
         LogicalPlan::SubqueryAlias(alias) => walk(&alias.input, catalog, equal),
@@ -84,7 +100,10 @@ fn walk<'c>(plan: &LogicalPlan, catalog: &'c Catalog, equal: &mut BTreeMap<usize
             let (relation, input) = walk(&filter.input, catalog, equal)?;
             let schema = filter.input.schema();
             for condition in split_conjunction(&filter.predicate) {
-                let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = condition else { return None };
+                let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = condition
+                else {
+                    return None;
+                };
                 let (left, right) = (without_canonical(left), without_canonical(right));
                 let (column, value) = match (column_of(left), column_of(right)) {
                     (Some(c), None) => (c, right),

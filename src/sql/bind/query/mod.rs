@@ -118,7 +118,10 @@ pub(crate) struct RowSet {
 impl RowSet {
     /// The plan with exactly the query's columns.
     pub fn into_plan(self) -> Result<LogicalPlan> {
-        plans::project(self.plan, self.columns.into_iter().map(|c| Expr::Column(c.column)).collect())
+        plans::project(
+            self.plan,
+            self.columns.into_iter().map(|c| Expr::Column(c.column)).collect(),
+        )
     }
 
     pub fn items(&self) -> Vec<(String, TypedExpr)> {
@@ -137,15 +140,32 @@ pub(super) fn refuse(clauses: &[(bool, &str)]) -> Result<()> {
 
 impl Binder<'_> {
     /// Runs `bind` until it learns nothing new. Also returns the parameter types; undetermined ones are text.
-    pub(super) fn infer<T>(&self, bind: impl Fn(&mut QueryBinder<'_>) -> Result<T>) -> Result<(T, Vec<DataType>)> {
-        let mut inference = StatementInference { parameters: self.types.clone(), ..StatementInference::default() };
+    pub(super) fn infer<T>(
+        &self,
+        bind: impl Fn(&mut QueryBinder<'_>) -> Result<T>,
+    ) -> Result<(T, Vec<DataType>)> {
+        let mut inference =
+            StatementInference { parameters: self.types.clone(), ..StatementInference::default() };
         loop {
-            let before = (inference.marks_matches, inference.numbers_rows, inference.shares_volatile);
+            let before =
+                (inference.marks_matches, inference.numbers_rows, inference.shares_volatile);
             let bound = bind(&mut QueryBinder::new(self, &mut inference));
             let guessed = std::mem::take(&mut inference.guessed);
-            let guessed_right = guessed.iter().all(|at| matches!(inference.parameters[*at], None | Some(DataType::Utf8)));
-            if guessed_right && before == (inference.marks_matches, inference.numbers_rows, inference.shares_volatile) {
-                return Ok((bound?, inference.parameters.into_iter().map(|known| known.unwrap_or(DataType::Utf8)).collect()));
+            let guessed_right = guessed
+                .iter()
+                .all(|at| matches!(inference.parameters[*at], None | Some(DataType::Utf8)));
+            if guessed_right
+                && before
+                    == (inference.marks_matches, inference.numbers_rows, inference.shares_volatile)
+            {
+                return Ok((
+                    bound?,
+                    inference
+                        .parameters
+                        .into_iter()
+                        .map(|known| known.unwrap_or(DataType::Utf8))
+                        .collect(),
+                ));
             }
         }
     }
@@ -177,15 +197,31 @@ impl<'b> QueryBinder<'b> {
             return error;
         }
         match node.span().start {
-            start if start.line > 0 => error.with_position(self.binder.positions().of_location(start)),
+            start if start.line > 0 => {
+                error.with_position(self.binder.positions().of_location(start))
+            }
             _ => error,
         }
     }
 
     pub fn query(&mut self, query: &Query) -> Result<RowSet> {
-        let Query { with, body, order_by, limit_clause, fetch, locks, for_clause, settings, format_clause, pipe_operators } = query;
+        let Query {
+            with,
+            body,
+            order_by,
+            limit_clause,
+            fetch,
+            locks,
+            for_clause,
+            settings,
+            format_clause,
+            pipe_operators,
+        } = query;
         refuse(&[
-            (!locks.is_empty() && (self.binder.for_view || self.function.is_some()), "FOR UPDATE in a view or function"),
+            (
+                !locks.is_empty() && (self.binder.for_view || self.function.is_some()),
+                "FOR UPDATE in a view or function",
+            ),
             (for_clause.is_some(), "FOR XML, JSON or BROWSE"),
             (settings.is_some(), "SETTINGS"),
             (format_clause.is_some(), "FORMAT"),
@@ -200,7 +236,8 @@ impl<'b> QueryBinder<'b> {
         if !locks.is_empty() && !self.binder.locking.borrow().contains(query) {
             self.binder.locking.borrow_mut().push(query.clone());
         }
-        self.skips_locked = locks.iter().any(|lock| lock.nonblock == Some(sqlparser::ast::NonBlock::SkipLocked));
+        self.skips_locked =
+            locks.iter().any(|lock| lock.nonblock == Some(sqlparser::ast::NonBlock::SkipLocked));
         let order_by = select::sort_items(order_by.as_ref())?;
         let rows = match body.as_ref() {
             SetExpr::Select(select) => self.select(select, order_by)?,
@@ -221,23 +258,38 @@ impl<'b> QueryBinder<'b> {
             SetExpr::Query(query) => self.query(query),
             SetExpr::SetOperation { left, op, set_quantifier, right } => {
                 let (first, second) = (self.set_expr(left)?, self.set_expr(right)?);
-                self.set_operation(*op, *set_quantifier, first, second).map_err(|e| match right.as_ref() {
-                    SetExpr::Select(select) => {
-                        self.locate(e, select.projection.first().map_or(select.as_ref() as &dyn Spanned, |item| item))
+                self.set_operation(*op, *set_quantifier, first, second).map_err(|e| {
+                    match right.as_ref() {
+                        SetExpr::Select(select) => self.locate(
+                            e,
+                            select
+                                .projection
+                                .first()
+                                .map_or(select.as_ref() as &dyn Spanned, |item| item),
+                        ),
+                        other => self.locate(e, other),
                     }
-                    other => self.locate(e, other),
                 })
             }
             SetExpr::Values(values) => self.values(values),
-            SetExpr::Table(_) => Err(unsupported("TABLE in this position").with_hint("Use SELECT * FROM.")),
+            SetExpr::Table(_) => {
+                Err(unsupported("TABLE in this position").with_hint("Use SELECT * FROM."))
+            }
             SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
-                Err(Error::unsupported("a data-modifying statement must be at the top level of a statement or of its WITH clause"))
+                Err(Error::unsupported(
+                    "a data-modifying statement must be at the top level of a statement or of its WITH clause",
+                ))
             }
         }
     }
 
     /// Computes named values over a plan and carries its order along.
-    pub fn project(&mut self, plan: LogicalPlan, items: Vec<(String, TypedExpr)>, mut order: RowOrder) -> Result<RowSet> {
+    pub fn project(
+        &mut self,
+        plan: LogicalPlan,
+        items: Vec<(String, TypedExpr)>,
+        mut order: RowOrder,
+    ) -> Result<RowSet> {
         let (mut computed, mut columns) = (Vec::new(), Vec::new());
         for (name, value) in items {
             let untyped = value.is_untyped().then(|| Box::new(value.clone()));
@@ -247,7 +299,8 @@ impl<'b> QueryBinder<'b> {
             columns.push(ScopeColumn { name, column, ty, flavor, untyped, domain, hidden: false });
         }
         for key in &mut order.keys {
-            let at = computed.iter().position(|(expr, _)| *expr == key.expr).unwrap_or(computed.len());
+            let at =
+                computed.iter().position(|(expr, _)| *expr == key.expr).unwrap_or(computed.len());
             if at == computed.len() {
                 computed.push((key.expr.clone(), self.fresh(plans::label(&key.expr))));
             }
@@ -266,21 +319,37 @@ impl<'b> QueryBinder<'b> {
     /// The rows as a statement returns them: in order, and with catalog identifiers as names.
     pub fn result(&mut self, mut rows: RowSet) -> Result<RowSet> {
         let RowOrder { keys, source } = std::mem::take(&mut rows.order);
-        if source == OrderSource::Clause || (source == OrderSource::Inherited && !self.binder.for_view) {
+        if source == OrderSource::Clause
+            || (source == OrderSource::Inherited && !self.binder.for_view)
+        {
             rows.plan = plans::sort(rows.plan, keys);
         }
         let is_for_client = !self.binder.for_view;
         let is_padded = |value: &TypedExpr| is_for_client && value.has_padded_parts();
         if rows.columns.iter().all(|column| {
             !is_padded(&column.value())
-                && matches!(column.flavor, TypeDetail::Plain | TypeDetail::Char(_) | TypeDetail::Scalar(_) | TypeDetail::Declared(_))
+                && matches!(
+                    column.flavor,
+                    TypeDetail::Plain
+                        | TypeDetail::Char(_)
+                        | TypeDetail::Scalar(_)
+                        | TypeDetail::Declared(_)
+                )
         }) {
             return Ok(rows);
         }
         let mut shown = |value: TypedExpr| {
-            if is_padded(&value) { Ok(TypedExpr { expr: self.padded(value.clone())?.expr, ..value }) } else { self.displayed(value) }
+            if is_padded(&value) {
+                Ok(TypedExpr { expr: self.padded(value.clone())?.expr, ..value })
+            } else {
+                self.displayed(value)
+            }
         };
-        let items = rows.items().into_iter().map(|(name, value)| Ok((name, shown(value)?))).collect::<Result<_>>()?;
+        let items = rows
+            .items()
+            .into_iter()
+            .map(|(name, value)| Ok((name, shown(value)?)))
+            .collect::<Result<_>>()?;
         self.project(rows.plan, items, RowOrder::default())
     }
 }

@@ -5,7 +5,8 @@ use crate::ranks::rank;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, JoinConstraint, JoinType, NullEquality, UnnestOptions};
 use datafusion::logical_expr::{
-    Aggregate, EmptyRelation, Expr, Filter, Join, LogicalPlan, Projection, Sort, SortExpr, Subquery, Union, Unnest, Window, lit,
+    Aggregate, EmptyRelation, Expr, Filter, Join, LogicalPlan, Projection, Sort, SortExpr,
+    Subquery, Union, Unnest, Window, lit,
 };
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::WalkTree;
@@ -13,7 +14,10 @@ use eddyline_types::Result;
 use std::sync::Arc;
 
 pub(crate) fn one_row() -> LogicalPlan {
-    LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::new(DFSchema::empty()) })
+    LogicalPlan::EmptyRelation(EmptyRelation {
+        produce_one_row: true,
+        schema: Arc::new(DFSchema::empty()),
+    })
 }
 
 pub(crate) fn is_ungrouped_aggregate(plan: &LogicalPlan) -> bool {
@@ -29,7 +33,9 @@ pub(crate) fn has_at_most_one_row(plan: &LogicalPlan) -> bool {
         LogicalPlan::EmptyRelation(_) => true,
         LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.is_empty(),
         LogicalPlan::Limit(limit) if limit.fetch.as_deref() == Some(&lit(1i64)) => true,
-        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::Sort(_) => has_at_most_one_row(plan.inputs()[0]),
+        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::Sort(_) => {
+            has_at_most_one_row(plan.inputs()[0])
+        }
         _ => false,
     }
 }
@@ -62,11 +68,21 @@ pub(crate) fn filter(plan: LogicalPlan, predicate: Option<Expr>) -> Result<Logic
 }
 
 pub(crate) fn sort(plan: LogicalPlan, keys: Vec<SortExpr>) -> LogicalPlan {
-    if keys.is_empty() { plan } else { LogicalPlan::Sort(Sort { expr: keys, input: Arc::new(plan), fetch: None }) }
+    if keys.is_empty() {
+        plan
+    } else {
+        LogicalPlan::Sort(Sort { expr: keys, input: Arc::new(plan), fetch: None })
+    }
 }
 
-pub(crate) fn aggregate(plan: LogicalPlan, keys: Vec<Expr>, calls: Vec<Expr>) -> Result<LogicalPlan> {
-    Aggregate::try_new(Arc::new(plan), keys, calls).map(LogicalPlan::Aggregate).map_err(from_datafusion)
+pub(crate) fn aggregate(
+    plan: LogicalPlan,
+    keys: Vec<Expr>,
+    calls: Vec<Expr>,
+) -> Result<LogicalPlan> {
+    Aggregate::try_new(Arc::new(plan), keys, calls)
+        .map(LogicalPlan::Aggregate)
+        .map_err(from_datafusion)
 }
 
 pub(crate) fn window(plan: LogicalPlan, calls: Vec<Expr>) -> Result<LogicalPlan> {
@@ -81,11 +97,19 @@ pub(crate) fn ranked(
     order: Vec<SortExpr>,
     column: &Column,
 ) -> Result<LogicalPlan> {
-    window(plan, vec![rank(function, partition, order).map_err(from_datafusion)?.alias(&column.name)])
+    window(
+        plan,
+        vec![rank(function, partition, order).map_err(from_datafusion)?.alias(&column.name)],
+    )
 }
 
 /// The first row of each partition. `number` is an unused column name.
-pub(crate) fn first_rows(plan: LogicalPlan, partition: Vec<Expr>, mut order: Vec<SortExpr>, number: Column) -> Result<LogicalPlan> {
+pub(crate) fn first_rows(
+    plan: LogicalPlan,
+    partition: Vec<Expr>,
+    mut order: Vec<SortExpr>,
+    number: Column,
+) -> Result<LogicalPlan> {
     let kept = columns(&plan);
     order.retain(|key| !partition.contains(&key.expr));
     let numbered = ranked(plan, "row_number", partition, order, &number)?;
@@ -100,8 +124,21 @@ pub(crate) fn join(
     keys: Vec<(Expr, Expr)>,
     on: Option<Expr>,
 ) -> Result<LogicalPlan> {
-    let nulls = if keys.is_empty() { NullEquality::NullEqualsNothing } else { NullEquality::NullEqualsNull };
-    let join = Join::try_new(Arc::new(left), Arc::new(right), keys, on, kind, JoinConstraint::On, nulls, false);
+    let nulls = if keys.is_empty() {
+        NullEquality::NullEqualsNothing
+    } else {
+        NullEquality::NullEqualsNull
+    };
+    let join = Join::try_new(
+        Arc::new(left),
+        Arc::new(right),
+        keys,
+        on,
+        kind,
+        JoinConstraint::On,
+        nulls,
+        false,
+    );
     join.map(LogicalPlan::Join).map_err(from_datafusion)
 }
 
@@ -110,15 +147,18 @@ pub(crate) fn union(mut inputs: Vec<LogicalPlan>) -> Result<LogicalPlan> {
     if inputs.len() == 1 {
         return Ok(inputs.remove(0));
     }
-    let flat =
-        inputs.into_iter().flat_map(|input| if let LogicalPlan::Union(union) = input { union.inputs } else { vec![Arc::new(input)] });
+    let flat = inputs.into_iter().flat_map(|input| {
+        if let LogicalPlan::Union(union) = input { union.inputs } else { vec![Arc::new(input)] }
+    });
     Union::try_new_with_loose_types(flat.collect()).map(LogicalPlan::Union).map_err(from_datafusion)
 }
 
 /// Replaces array columns by their elements, in lockstep.
 pub(crate) fn unnest(plan: LogicalPlan, arrays: Vec<Column>) -> Result<LogicalPlan> {
     let options = UnnestOptions::new().with_preserve_nulls(false);
-    Unnest::try_new(Arc::new(plan), arrays, options).map(LogicalPlan::Unnest).map_err(from_datafusion)
+    Unnest::try_new(Arc::new(plan), arrays, options)
+        .map(LogicalPlan::Unnest)
+        .map_err(from_datafusion)
 }
 
 pub(crate) fn subquery_of(expr: &Expr) -> Option<&Subquery> {
@@ -139,7 +179,10 @@ pub(crate) fn has_subquery(expr: &Expr) -> bool {
 pub(crate) fn visit(expr: &Expr, visitor: &mut dyn FnMut(&Expr)) {
     expr.has(|part| {
         visitor(part);
-        subquery_of(part).into_iter().flat_map(|subquery| &subquery.outer_ref_columns).for_each(&mut *visitor);
+        subquery_of(part)
+            .into_iter()
+            .flat_map(|subquery| &subquery.outer_ref_columns)
+            .for_each(&mut *visitor);
         false
     });
 }
@@ -157,6 +200,7 @@ pub(crate) fn visit_plan(plan: &LogicalPlan, visitor: &mut dyn FnMut(&Expr)) {
 
 /// Replaces parts of an expression, children first.
 pub(crate) fn replace(expr: Expr, replacement: &dyn Fn(&Expr) -> Option<Expr>) -> Result<Expr> {
-    let replaced = expr.map_up(|part| Ok(replacement(&part).map_or(Transformed::no(part), Transformed::yes)));
+    let replaced =
+        expr.map_up(|part| Ok(replacement(&part).map_or(Transformed::no(part), Transformed::yes)));
     Ok(replaced.map_err(from_datafusion)?.data)
 }

@@ -28,18 +28,36 @@ pub(crate) struct ScopeColumn {
 
 impl ScopeColumn {
     pub fn new(name: &str, column: Column, ty: &DataType) -> Self {
-        ScopeColumn { name: name.to_owned(), column, ty: ty.clone(), domain: None, flavor: TypeDetail::Plain, untyped: None, hidden: false }
+        ScopeColumn {
+            name: name.to_owned(),
+            column,
+            ty: ty.clone(),
+            domain: None,
+            flavor: TypeDetail::Plain,
+            untyped: None,
+            hidden: false,
+        }
     }
 
     /// All columns of a schema under their own names.
     pub fn all(schema: &DFSchema) -> Vec<Self> {
-        schema.iter().map(|(table, field)| ScopeColumn::new(field.name(), Column::from((table, field)), field.data_type())).collect()
+        schema
+            .iter()
+            .map(|(table, field)| {
+                ScopeColumn::new(field.name(), Column::from((table, field)), field.data_type())
+            })
+            .collect()
     }
 
     pub fn value(&self) -> TypedExpr {
         // See `Catalog::label_text_views`.
-        if self.ty == DataType::Utf8View && matches!(self.flavor, TypeDetail::Scalar(eddyline_types::SqlType::Text)) {
-            return TypedExpr::new(datafusion::logical_expr::cast(Expr::Column(self.column.clone()), DataType::Utf8), DataType::Utf8);
+        if self.ty == DataType::Utf8View
+            && matches!(self.flavor, TypeDetail::Scalar(eddyline_types::SqlType::Text))
+        {
+            return TypedExpr::new(
+                datafusion::logical_expr::cast(Expr::Column(self.column.clone()), DataType::Utf8),
+                DataType::Utf8,
+            );
         }
         let value = TypedExpr {
             expr: Expr::Column(self.column.clone()),
@@ -47,7 +65,8 @@ impl ScopeColumn {
             flavor: self.flavor.clone(),
             domain: self.domain.clone(),
         };
-        let is_bpchar = self.ty == DataType::Utf8 && matches!(self.flavor, TypeDetail::Scalar(eddyline_types::SqlType::Char(None)));
+        let is_bpchar = self.ty == DataType::Utf8
+            && matches!(self.flavor, TypeDetail::Scalar(eddyline_types::SqlType::Char(None)));
         if is_bpchar { value.without_own_padding() } else { value }
     }
 
@@ -122,7 +141,9 @@ impl CallKind {
     fn is_allowed_in(self, clause: &str) -> bool {
         match clause {
             "SELECT" => true,
-            "HAVING" | "window function arguments" => matches!(self, CallKind::Aggregate | CallKind::Grouping),
+            "HAVING" | "window function arguments" => {
+                matches!(self, CallKind::Aggregate | CallKind::Grouping)
+            }
             "GROUP BY" | "functions in FROM" | "INSERT" => self == CallKind::SetReturning,
             _ => false,
         }
@@ -133,7 +154,9 @@ impl CallKind {
             _ if self.is_allowed_in(clause) => return Ok(()),
             CallKind::Aggregate => (SqlState::GROUPING_ERROR, "aggregate functions"),
             CallKind::Grouping => (SqlState::GROUPING_ERROR, "grouping operations"),
-            CallKind::Window if clause == "aggregate function arguments" => (SqlState::GROUPING_ERROR, "window functions"),
+            CallKind::Window if clause == "aggregate function arguments" => {
+                (SqlState::GROUPING_ERROR, "window functions")
+            }
             CallKind::Window => (SqlState("42P20"), "window functions"),
             CallKind::SetReturning => (SqlState::FEATURE_NOT_SUPPORTED, "set-returning functions"),
         };
@@ -162,7 +185,8 @@ pub(crate) struct QueryLevel {
 
 impl QueryLevel {
     pub fn type_of(&self, column: &Column) -> Option<&DataType> {
-        let input = self.schema.maybe_index_of_column(column).map(|at| self.schema.field(at).data_type());
+        let input =
+            self.schema.maybe_index_of_column(column).map(|at| self.schema.field(at).data_type());
         input.or_else(|| self.calls.iter().find(|call| call.column == *column).map(|call| &call.ty))
     }
 
@@ -170,14 +194,19 @@ impl QueryLevel {
     pub fn correlate(&self, expr: Expr) -> Result<Expr> {
         plans::replace(expr, &|part| {
             let column = part.try_as_col()?;
-            Some(Expr::OuterReferenceColumn(Arc::new(Field::new(&column.name, self.type_of(column)?.clone(), true)), column.clone()))
+            Some(Expr::OuterReferenceColumn(
+                Arc::new(Field::new(&column.name, self.type_of(column)?.clone(), true)),
+                column.clone(),
+            ))
         })
     }
 
     /// The inverse of [`QueryLevel::correlate`].
     pub fn localize(&self, expr: Expr) -> Result<Expr> {
         plans::replace(expr, &|part| match part {
-            Expr::OuterReferenceColumn(_, column) => self.type_of(column).map(|_| Expr::Column(column.clone())),
+            Expr::OuterReferenceColumn(_, column) => {
+                self.type_of(column).map(|_| Expr::Column(column.clone()))
+            }
             _ => None,
         })
     }
@@ -185,11 +214,16 @@ impl QueryLevel {
     /// Refuses the hoisted calls in an expression that `clause` does not allow.
     pub fn check_calls(&self, expr: &Expr, clause: &str) -> Result<()> {
         let used = expr.column_refs();
-        self.calls.iter().filter(|call| used.contains(&call.column)).try_for_each(|call| call.kind.check(clause))
+        self.calls
+            .iter()
+            .filter(|call| used.contains(&call.column))
+            .try_for_each(|call| call.kind.check(clause))
     }
 
     pub fn reads_set_function(&self, expr: &Expr) -> bool {
-        self.calls.iter().any(|call| call.kind == CallKind::SetReturning && expr.column_refs().contains(&call.column))
+        self.calls.iter().any(|call| {
+            call.kind == CallKind::SetReturning && expr.column_refs().contains(&call.column)
+        })
     }
 
     pub fn take_calls(&mut self, kind: CallKind) -> Vec<HoistedCall> {
@@ -199,13 +233,23 @@ impl QueryLevel {
 
 /// What `*` stands for.
 pub(crate) fn shown(columns: &[ScopeColumn]) -> Vec<(String, TypedExpr)> {
-    columns.iter().filter(|column| !column.hidden).map(|column| (column.name.clone(), column.value())).collect()
+    columns
+        .iter()
+        .filter(|column| !column.hidden)
+        .map(|column| (column.name.clone(), column.value()))
+        .collect()
 }
 
-pub(crate) fn find_column<'c>(columns: &'c [ScopeColumn], name: &str) -> Result<Option<&'c ScopeColumn>> {
+pub(crate) fn find_column<'c>(
+    columns: &'c [ScopeColumn],
+    name: &str,
+) -> Result<Option<&'c ScopeColumn>> {
     let mut found = columns.iter().filter(|column| column.name == name);
     match (found.next(), found.next()) {
-        (_, Some(_)) => Err(Error::user(SqlState::AMBIGUOUS_COLUMN, format!("column reference \"{name}\" is ambiguous"))),
+        (_, Some(_)) => Err(Error::user(
+            SqlState::AMBIGUOUS_COLUMN,
+            format!("column reference \"{name}\" is ambiguous"),
+        )),
         (first, None) => Ok(first),
     }
 }
@@ -236,16 +280,35 @@ impl QueryBinder<'_> {
 
     /// The levels that names can refer to, innermost first. A function's body does not see its caller.
     pub fn visible_levels(&self) -> impl Iterator<Item = (usize, &QueryLevel)> {
-        self.levels.iter().enumerate().skip(self.function.as_ref().map_or(0, |function| function.depth)).rev()
+        self.levels
+            .iter()
+            .enumerate()
+            .skip(self.function.as_ref().map_or(0, |function| function.depth))
+            .rev()
     }
 
     /// Registers a call with the query at `depth` and returns its column.
-    pub fn hoist(&mut self, depth: usize, kind: CallKind, name: &str, expr: Expr, ty: DataType) -> Result<TypedExpr> {
+    pub fn hoist(
+        &mut self,
+        depth: usize,
+        kind: CallKind,
+        name: &str,
+        expr: Expr,
+        ty: DataType,
+    ) -> Result<TypedExpr> {
         kind.check(self.levels[depth].clause)?;
-        let same = self.levels[depth].calls.iter().find(|call| call.kind == kind && call.expr == expr && !expr.is_volatile());
+        let same = self.levels[depth]
+            .calls
+            .iter()
+            .find(|call| call.kind == kind && call.expr == expr && !expr.is_volatile());
         let column = same.map(|call| call.column.clone()).unwrap_or_else(|| {
             let column = self.fresh(name);
-            self.levels[depth].calls.push(HoistedCall { kind, expr, column: column.clone(), ty: ty.clone() });
+            self.levels[depth].calls.push(HoistedCall {
+                kind,
+                expr,
+                column: column.clone(),
+                ty: ty.clone(),
+            });
             column
         });
         self.imported(depth, TypedExpr::new(Expr::Column(column), ty))
@@ -258,12 +321,20 @@ impl QueryBinder<'_> {
         }
         self.inference.correlated = true;
         let flavor = match value.flavor {
-            TypeDetail::Row(fields) => {
-                TypeDetail::Row(fields.iter().map(|field| self.imported(depth, field.clone())).collect::<Result<_>>()?)
-            }
+            TypeDetail::Row(fields) => TypeDetail::Row(
+                fields
+                    .iter()
+                    .map(|field| self.imported(depth, field.clone()))
+                    .collect::<Result<_>>()?,
+            ),
             other => other,
         };
-        Ok(TypedExpr { expr: self.levels[depth].correlate(value.expr)?, ty: value.ty, flavor, domain: value.domain })
+        Ok(TypedExpr {
+            expr: self.levels[depth].correlate(value.expr)?,
+            ty: value.ty,
+            flavor,
+            domain: value.domain,
+        })
     }
 
     /// A plan as a subquery, with its references to the enclosing queries.
@@ -271,8 +342,7 @@ impl QueryBinder<'_> {
         let mut outer_ref_columns: Vec<Expr> = Vec::new();
         if self.inference.correlated {
             plans::visit_plan(&plan, &mut |part| {
-                let is_outer =
-                    matches!(part, Expr::OuterReferenceColumn(_, c) if self.levels.iter().any(|level| level.type_of(c).is_some()));
+                let is_outer = matches!(part, Expr::OuterReferenceColumn(_, c) if self.levels.iter().any(|level| level.type_of(c).is_some()));
                 if is_outer && !outer_ref_columns.contains(part) {
                     outer_ref_columns.push(part.clone());
                 }
@@ -285,14 +355,24 @@ impl QueryBinder<'_> {
         let (schema, name) = match path {
             [name] => (None, name),
             [schema, name] => (Some(self.binder.schema_named(schema)), name),
-            [database, schema, name] if database == self.binder.context.database => (Some(schema.as_str()), name),
+            [database, schema, name] if database == self.binder.context.database => {
+                (Some(schema.as_str()), name)
+            }
             _ => return Ok(None),
         };
         for (depth, level) in self.visible_levels() {
-            let mut found = level.scope.tables.iter().filter(|t| t.name == *name && (schema.is_none() || t.schema.as_deref() == schema));
+            let mut found =
+                level.scope.tables.iter().filter(|t| {
+                    t.name == *name && (schema.is_none() || t.schema.as_deref() == schema)
+                });
             match (found.next(), found.next()) {
                 (Some(table), None) => return Ok(Some((depth, table))),
-                (Some(_), Some(_)) => return Err(Error::user(SqlState("42P09"), format!("table reference \"{name}\" is ambiguous"))),
+                (Some(_), Some(_)) => {
+                    return Err(Error::user(
+                        SqlState("42P09"),
+                        format!("table reference \"{name}\" is ambiguous"),
+                    ));
+                }
                 (None, _) => {}
             }
         }
@@ -301,23 +381,44 @@ impl QueryBinder<'_> {
 
     fn missing_table(&self, path: &[String]) -> Error {
         let name = path.last().map_or("", String::as_str);
-        let error = Error::user(SqlState::UNDEFINED_TABLE, format!("missing FROM-clause entry for table \"{name}\""));
-        match output::nearest(name, self.visible_levels().flat_map(|(_, level)| &level.scope.tables).map(|table| table.name.as_str())) {
-            Some(near) => error.with_hint(format!("Perhaps you meant to reference the table alias \"{near}\".")),
+        let error = Error::user(
+            SqlState::UNDEFINED_TABLE,
+            format!("missing FROM-clause entry for table \"{name}\""),
+        );
+        match output::nearest(
+            name,
+            self.visible_levels()
+                .flat_map(|(_, level)| &level.scope.tables)
+                .map(|table| table.name.as_str()),
+        ) {
+            Some(near) => error
+                .with_hint(format!("Perhaps you meant to reference the table alias \"{near}\".")),
             None => error,
         }
     }
 
     fn missing_column(&self, table: Option<&str>, name: &str) -> Error {
-        if matches!(name, "ctid" | "xmin" | "xmax" | "cmin" | "cmax" | "tableoid") && !self.inference.reads_catalog {
+        if matches!(name, "ctid" | "xmin" | "xmax" | "cmin" | "cmax" | "tableoid")
+            && !self.inference.reads_catalog
+        {
             return super::unsupported(format!("the system column {name}"));
         }
         let shown = table.map_or(format!("\"{name}\""), |table| format!("{table}.{name}"));
-        let error = Error::user(SqlState::UNDEFINED_COLUMN, format!("column {shown} does not exist"));
-        let mut tables =
-            self.visible_levels().flat_map(|(_, level)| &level.scope.tables).filter(|t| table.is_none_or(|name| name == t.name));
-        match tables.find_map(|t| Some((&t.name, output::nearest(name, t.columns.iter().map(|column| column.name.as_str()))?))) {
-            Some((table, near)) => error.with_hint(format!("Perhaps you meant to reference the column \"{table}.{near}\".")),
+        let error =
+            Error::user(SqlState::UNDEFINED_COLUMN, format!("column {shown} does not exist"));
+        let mut tables = self
+            .visible_levels()
+            .flat_map(|(_, level)| &level.scope.tables)
+            .filter(|t| table.is_none_or(|name| name == t.name));
+        match tables.find_map(|t| {
+            Some((
+                &t.name,
+                output::nearest(name, t.columns.iter().map(|column| column.name.as_str()))?,
+            ))
+        }) {
+            Some((table, near)) => error.with_hint(format!(
+                "Perhaps you meant to reference the column \"{table}.{near}\"."
+            )),
             None => error,
         }
     }
@@ -325,7 +426,10 @@ impl QueryBinder<'_> {
     /// The columns of `table.*`.
     pub fn table_columns(&mut self, path: &[String]) -> Result<Vec<(String, TypedExpr)>> {
         let (depth, table) = self.find_table(path)?.ok_or_else(|| self.missing_table(path))?;
-        shown(&table.columns).into_iter().map(|(name, value)| Ok((name, self.imported(depth, value)?))).collect()
+        shown(&table.columns)
+            .into_iter()
+            .map(|(name, value)| Ok((name, self.imported(depth, value)?)))
+            .collect()
     }
 
     /// A table's row as one value.
@@ -347,12 +451,17 @@ impl QueryBinder<'_> {
     /// A column, a function argument, a whole row, or a field of one of them.
     pub fn reference(&mut self, parts: &[Ident]) -> Result<TypedExpr> {
         let path: Vec<String> = parts.iter().map(folded).collect();
-        let (name, qualifier) = path.split_last().ok_or_else(|| Error::internal("an empty name"))?;
+        let (name, qualifier) =
+            path.split_last().ok_or_else(|| Error::internal("an empty name"))?;
         let table = self.find_table(qualifier)?;
         let found = match table {
-            Some((depth, table)) => find_column(&table.columns, name)?.map(|column| (depth, column)),
+            Some((depth, table)) => {
+                find_column(&table.columns, name)?.map(|column| (depth, column))
+            }
             None if qualifier.is_empty() => {
-                let mut each = self.visible_levels().map(|(depth, level)| Ok(find_column(&level.scope.columns, name)?.map(|c| (depth, c))));
+                let mut each = self.visible_levels().map(|(depth, level)| {
+                    Ok(find_column(&level.scope.columns, name)?.map(|c| (depth, c)))
+                });
                 each.find_map(Result::<_>::transpose).transpose()?
             }
             None => None,
@@ -364,7 +473,9 @@ impl QueryBinder<'_> {
             }
             return self.imported(depth, value);
         }
-        if let Some((depth, argument)) = self.function.as_ref().and_then(|function| function.named(qualifier, name)) {
+        if let Some((depth, argument)) =
+            self.function.as_ref().and_then(|function| function.named(qualifier, name))
+        {
             return self.imported(depth, argument);
         }
         if table.is_some() && matches!(name.as_str(), "to_json" | "to_jsonb" | "row_to_json") {
@@ -373,15 +484,22 @@ impl QueryBinder<'_> {
         if let Some((_, table)) = table {
             return Err(self.missing_column(Some(&table.name), name));
         }
-        if let Some((_, value)) = self.level().outputs.iter().find(|(output, _)| output == name && qualifier.is_empty()) {
+        if let Some((_, value)) =
+            self.level().outputs.iter().find(|(output, _)| output == name && qualifier.is_empty())
+        {
             return Ok(value.clone());
         }
         if self.find_table(&path)?.is_some() {
             return self.whole_row(&path);
         }
         if qualifier.is_empty() {
-            let is_function = matches!(name.as_str(), "current_schema" | "current_role") && parts[0].quote_style.is_none();
-            return if is_function { self.call(name, Vec::new()) } else { Err(self.missing_column(None, name)) };
+            let is_function = matches!(name.as_str(), "current_schema" | "current_role")
+                && parts[0].quote_style.is_none();
+            return if is_function {
+                self.call(name, Vec::new())
+            } else {
+                Err(self.missing_column(None, name))
+            };
         }
         match self.reference(&parts[..qualifier.len()]) {
             Ok(row) if is_composite(&row.ty) => self.field(row, name),

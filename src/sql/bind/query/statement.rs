@@ -33,12 +33,19 @@ impl PlannedQuery {
     /// Names and types of the output.
     pub fn output(&self) -> Arc<Schema> {
         let fields = self.plan.schema().fields().iter().zip(&self.names);
-        Arc::new(Schema::new(fields.map(|(f, name)| Field::new(name, f.data_type().clone(), f.is_nullable())).collect::<Vec<_>>()))
+        Arc::new(Schema::new(
+            fields
+                .map(|(f, name)| Field::new(name, f.data_type().clone(), f.is_nullable()))
+                .collect::<Vec<_>>(),
+        ))
     }
 
     /// As the result of a statement.
     pub fn returned(self, catalog: &Catalog) -> BoundQuery {
-        BoundQuery { output: origin::with_origins(&self.output(), &self.types, &self.plan, catalog), plan: self.plan }
+        BoundQuery {
+            output: origin::with_origins(&self.output(), &self.types, &self.plan, catalog),
+            plan: self.plan,
+        }
     }
 
     pub fn bound(self) -> BoundQuery {
@@ -48,28 +55,43 @@ impl PlannedQuery {
 
 impl Binder<'_> {
     pub(crate) fn plan_query(&self, query: &Query) -> Result<PlannedQuery> {
-        let (rows, parameters) = self.infer(|binder| binder.query(query).and_then(|rows| binder.result(rows)))?;
+        let (rows, parameters) =
+            self.infer(|binder| binder.query(query).and_then(|rows| binder.result(rows)))?;
         self.planned(rows, parameters)
     }
 
-    pub(crate) fn planned(&self, rows: super::RowSet, parameters: Vec<DataType>) -> Result<PlannedQuery> {
+    pub(crate) fn planned(
+        &self,
+        rows: super::RowSet,
+        parameters: Vec<DataType>,
+    ) -> Result<PlannedQuery> {
         let names = rows.columns.iter().map(|column| column.name.clone()).collect();
-        let mut types = Vec::from_iter(rows.columns.iter().map(|column| column.value().definition(&column.name)));
+        let mut types = Vec::from_iter(
+            rows.columns.iter().map(|column| column.value().definition(&column.name)),
+        );
         if self.for_view && !self.keeps_scalar_types() {
             types.iter_mut().for_each(|column| column.scalar_type = None);
         }
         let nested = rows.into_plan()?;
         let plan = self.decorrelated(nested.clone())?;
         if self.for_view {
-            super::plans::visit_plan(&plan, &mut |part| self.reads.borrow_mut().extend(crate::bind::expr::ranked_type(part)));
+            super::plans::visit_plan(&plan, &mut |part| {
+                self.reads.borrow_mut().extend(crate::bind::expr::ranked_type(part))
+            });
         }
         Ok(PlannedQuery { plan, nested, names, types, parameters })
     }
 
     /// Turns subqueries into joins. The batch engine runs uncorrelated scalar subqueries itself.
     pub(crate) fn decorrelated(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
-        let plan = if self.for_view { crate::bind::expr::embeddings::lift_calls(plan) } else { crate::side_effects::resolve_fences(plan) };
-        plan.and_then(|plan| unnest(plan, !self.for_view)).and_then(crate::routines::after_limits).map_err(from_datafusion)
+        let plan = if self.for_view {
+            crate::bind::expr::embeddings::lift_calls(plan)
+        } else {
+            crate::side_effects::resolve_fences(plan)
+        };
+        plan.and_then(|plan| unnest(plan, !self.for_view))
+            .and_then(crate::routines::after_limits)
+            .map_err(from_datafusion)
     }
 }
 
@@ -92,28 +114,46 @@ pub(crate) fn bind_text(binder: &Binder<'_>, sql: &str) -> Result<SelectQuery> {
 pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
     let planned = binder.plan_query(query)?;
     let parameters = planned.parameters.clone();
-    let (plan, embeddings) = crate::bind::expr::embeddings::as_parameters(planned.plan, &parameters)?;
-    let all = Vec::from_iter(parameters.iter().cloned().chain(embeddings.iter().map(|call| call.endpoint.model_result_type())));
+    let (plan, embeddings) =
+        crate::bind::expr::embeddings::as_parameters(planned.plan, &parameters)?;
+    let all = Vec::from_iter(
+        parameters
+            .iter()
+            .cloned()
+            .chain(embeddings.iter().map(|call| call.endpoint.model_result_type())),
+    );
     let planned = PlannedQuery { plan, ..planned };
     let locking = locked_rows(binder, &parameters)?;
     let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
     let source = if embeddings.is_empty() { &planned.nested } else { &planned.plan };
-    let direct = lookup.is_none().then(|| super::direct::plan(source, &binder.context, &all)).flatten();
+    let direct =
+        lookup.is_none().then(|| super::direct::plan(source, &binder.context, &all)).flatten();
     let reads = binder.reads.borrow().iter().copied().collect();
     let query = planned.returned(binder.context.catalog);
     Ok(SelectQuery { query, parameters, lookup, direct, reads, tag: "SELECT", locking, embeddings })
 }
 
 /// The rows that the statement's FOR UPDATE clauses lock.
-pub(crate) fn locked_rows(binder: &Binder<'_>, parameters: &[DataType]) -> Result<Vec<LockingClause>> {
+pub(crate) fn locked_rows(
+    binder: &Binder<'_>,
+    parameters: &[DataType],
+) -> Result<Vec<LockingClause>> {
     let has_rows = |query: &&Query| !matches!(query.body.as_ref(), SetExpr::Select(select) if select.from.is_empty());
-    binder.locking.take().iter().filter(has_rows).map(|query| locking(binder, query, parameters)).collect()
+    binder
+        .locking
+        .take()
+        .iter()
+        .filter(has_rows)
+        .map(|query| locking(binder, query, parameters))
+        .collect()
 }
 
 fn strongest_mode(locks: &[ast::LockClause]) -> RowLockMode {
     let (mut strongest, mut locks) = (RowLockMode::KeyShare, locks.iter());
     while let Some(lock) = locks.next() {
-        let is_marked = lock.of.as_ref().is_some_and(|name| [NO_KEY, KEY_ONLY].iter().any(|mark| name.to_string().contains(mark)));
+        let is_marked = lock.of.as_ref().is_some_and(|name| {
+            [NO_KEY, KEY_ONLY].iter().any(|mark| name.to_string().contains(mark))
+        });
         if is_marked {
             // The next clause only carries this one's options.
             locks.next();
@@ -137,12 +177,16 @@ fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Resul
     let has = |option| query.locks.iter().any(|lock| lock.nonblock == Some(option));
     let mut rows = query.clone();
     let SetExpr::Select(select) = rows.body.as_mut() else { return Err(refused()) };
-    let is_grouped = !matches!(&select.group_by, ast::GroupByExpr::Expressions(e, _) if e.is_empty());
-    if is_grouped || select.having.is_some() || select.distinct.is_some() || select.from.len() != 1 {
+    let is_grouped =
+        !matches!(&select.group_by, ast::GroupByExpr::Expressions(e, _) if e.is_empty());
+    if is_grouped || select.having.is_some() || select.distinct.is_some() || select.from.len() != 1
+    {
         return Err(refused());
     }
     let table = &select.from[0];
-    let ast::TableFactor::Table { name, args: None, .. } = &table.relation else { return Err(refused()) };
+    let ast::TableFactor::Table { name, args: None, .. } = &table.relation else {
+        return Err(refused());
+    };
     if !table.joins.is_empty() {
         return Err(refused());
     }
@@ -153,7 +197,9 @@ fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Resul
     let inner = Binder::new(binder.parsed, &binder.context, &types, false);
     inner.bare.set(Some(relation.id));
     let mut planned = inner.plan_query(&rows).map_err(|error| match error.sqlstate().0 {
-        "42703" | "42P01" => Error::unsupported("FOR UPDATE in a correlated subquery is not supported"),
+        "42703" | "42P01" => {
+            Error::unsupported("FOR UPDATE in a correlated subquery is not supported")
+        }
         _ => error,
     })?;
     let listed = planned.names.drain(..planned.names.len() - relation.columns.len()).len();

@@ -27,7 +27,8 @@ impl QueryBinder<'_> {
         numbered: bool,
         alias: Option<&TableAlias>,
     ) -> Result<FromItem> {
-        let (name, call) = (self.binder.qualified(written)?.name, call_syntax(written.clone(), args.to_vec()));
+        let (name, call) =
+            (self.binder.qualified(written)?.name, call_syntax(written.clone(), args.to_vec()));
         let user_function = self.binder.called(written, args.len())?;
         if user_function.is_none() && matches!(name.as_str(), "tumble" | "hop" | "session") {
             refuse(&[(numbered, "WITH ORDINALITY on a time window")])?;
@@ -53,7 +54,8 @@ impl QueryBinder<'_> {
             Some(rows) => rows,
             None => {
                 let mut items = self.function_columns(&name, call, alias.as_mut())?;
-                if let Some(FunctionReturns::Rows(columns)) = user_function.as_ref().map(|function| &function.returns)
+                if let Some(FunctionReturns::Rows(columns)) =
+                    user_function.as_ref().map(|function| &function.returns)
                     && let ([(declared, _)], [(name, _)]) = (&columns[..], &mut items[..])
                 {
                     name.clone_from(declared);
@@ -70,17 +72,27 @@ impl QueryBinder<'_> {
         // A scalar result is named after the alias, unless the function names it.
         let is_single = rows.columns.len() == 1 + usize::from(numbered);
         let is_json_value = name.contains("_array_elements");
-        let is_scalar = is_single && (rows.columns[0].name == name || name == token_rewrites::ROWS_FROM);
+        let is_scalar =
+            is_single && (rows.columns[0].name == name || name == token_rewrites::ROWS_FROM);
         if is_scalar && (is_json_value || alias.is_some()) {
-            rows.columns[0].name = alias.as_ref().filter(|_| !is_json_value).map_or("value".into(), |alias| folded(&alias.name));
+            rows.columns[0].name = alias
+                .as_ref()
+                .filter(|_| !is_json_value)
+                .map_or("value".into(), |alias| folded(&alias.name));
         }
-        let mut item = FromItem::named(rows, if name == token_rewrites::ROWS_FROM { "" } else { &name });
+        let mut item =
+            FromItem::named(rows, if name == token_rewrites::ROWS_FROM { "" } else { &name });
         item.scope.tables[0].is_scalar = is_scalar && !numbered;
         item.aliased(alias.as_ref())
     }
 
     /// The columns of a call. A column definition list is taken out of the alias.
-    fn function_columns(&mut self, name: &str, call: ast::Function, alias: Option<&mut TableAlias>) -> Result<Vec<(String, TypedExpr)>> {
+    fn function_columns(
+        &mut self,
+        name: &str,
+        call: ast::Function,
+        alias: Option<&mut TableAlias>,
+    ) -> Result<Vec<(String, TypedExpr)>> {
         let values = match name {
             "jsonb_to_record" | "json_to_record" | "jsonb_to_recordset" | "json_to_recordset" => {
                 return self.json_record(
@@ -102,15 +114,35 @@ impl QueryBinder<'_> {
         Ok(items)
     }
 
-    fn json_record(&mut self, name: &str, args: &[ast::Expr], columns: Vec<ast::TableAliasColumnDef>) -> Result<Vec<(String, TypedExpr)>> {
+    fn json_record(
+        &mut self,
+        name: &str,
+        args: &[ast::Expr],
+        columns: Vec<ast::TableAliasColumnDef>,
+    ) -> Result<Vec<(String, TypedExpr)>> {
         let [json] = args else { return Err(unknown(name, &vec![DataType::Null; args.len()])) };
-        let json = self.expr(json).and_then(|json| self.convert(json, &crate::bind::expr::json_type(name)))?;
-        let object = if name.ends_with("set") { self.call(&name.replace("to_recordset", "array_elements"), vec![json])? } else { json };
-        let missing = || Error::user(SqlState::SYNTAX_ERROR, "a column definition list is required for functions returning \"record\"");
+        let json = self
+            .expr(json)
+            .and_then(|json| self.convert(json, &crate::bind::expr::json_type(name)))?;
+        let object = if name.ends_with("set") {
+            self.call(&name.replace("to_recordset", "array_elements"), vec![json])?
+        } else {
+            json
+        };
+        let missing = || {
+            Error::user(
+                SqlState::SYNTAX_ERROR,
+                "a column definition list is required for functions returning \"record\"",
+            )
+        };
         let mut items = Vec::new();
         for ast::TableAliasColumnDef { name, data_type } in columns {
             let (name, to) = (folded(&name), data_type.ok_or_else(missing)?);
-            let value = self.json_field(object.clone(), &name, &self.binder.declared_type("", &to)?.data_type)?;
+            let value = self.json_field(
+                object.clone(),
+                &name,
+                &self.binder.declared_type("", &to)?.data_type,
+            )?;
             items.push((name, self.cast(value, &to)?));
         }
         if items.is_empty() { Err(missing()) } else { Ok(items) }
@@ -118,9 +150,15 @@ impl QueryBinder<'_> {
 
     /// A function that the batch engine scans as a table. A constant integer series then streams instead of building an array.
     fn provided_table(&mut self, name: &str, call: &ast::Function) -> Result<Option<RowSet>> {
-        let function =
-            self.binder.context.system.table_function(name).or_else(|| registry::session_state().table_functions().get(name).cloned());
-        let Some(function) = function.filter(|_| self.binder.may_read_catalog()) else { return Ok(None) };
+        let function = self
+            .binder
+            .context
+            .system
+            .table_function(name)
+            .or_else(|| registry::session_state().table_functions().get(name).cloned());
+        let Some(function) = function.filter(|_| self.binder.may_read_catalog()) else {
+            return Ok(None);
+        };
         let written = plain_arguments(call)?;
         // Subqueries would be bound twice.
         if crate::parse::has_query(&written) {
@@ -130,7 +168,8 @@ impl QueryBinder<'_> {
         for arg in &written {
             let value = self.expr(arg)?;
             types.push(value.ty.clone());
-            let value = if value.ty.is_integer() { self.convert(value, &DataType::Int64)? } else { value };
+            let value =
+                if value.ty.is_integer() { self.convert(value, &DataType::Int64)? } else { value };
             let Some(value) = constant(&value.expr)? else { return Ok(None) };
             args.push(lit(value));
         }
@@ -138,19 +177,33 @@ impl QueryBinder<'_> {
             return self.scan_function(&function, &args).map(Some);
         }
         let has_null = args.iter().any(|arg| arg.as_literal().is_some_and(|value| value.is_null()));
-        if has_null || !types.iter().all(DataType::is_integer) || args.get(2) == Some(&lit(0i64)) || !(1..=3).contains(&args.len()) {
+        if has_null
+            || !types.iter().all(DataType::is_integer)
+            || args.get(2) == Some(&lit(0i64))
+            || !(1..=3).contains(&args.len())
+        {
             return Ok(None);
         }
         let rows = self.scan_function(&function, &args)?;
-        let value =
-            self.convert(rows.columns[0].value(), if types.contains(&DataType::Int64) { &DataType::Int64 } else { &DataType::Int32 })?;
-        let key = self.inference.numbers_rows.then(|| value.expr.clone().sort(args.get(2).is_none_or(|step| *step > lit(0i64)), false));
+        let value = self.convert(
+            rows.columns[0].value(),
+            if types.contains(&DataType::Int64) { &DataType::Int64 } else { &DataType::Int32 },
+        )?;
+        let key = self.inference.numbers_rows.then(|| {
+            value.expr.clone().sort(args.get(2).is_none_or(|step| *step > lit(0i64)), false)
+        });
         let order = RowOrder { keys: key.into_iter().collect(), source: OrderSource::Function };
         self.project(rows.plan, vec![(name.to_owned(), value)], order).map(Some)
     }
 
     fn scan_function(&mut self, function: &TableFunction, args: &[Expr]) -> Result<RowSet> {
-        let provider = function.create_table_provider_with_args(TableFunctionArgs::new(args, registry::session_state()));
-        scan(&self.fresh(function.name()).name, provider_as_source(provider.map_err(from_datafusion)?))
+        let provider = function.create_table_provider_with_args(TableFunctionArgs::new(
+            args,
+            registry::session_state(),
+        ));
+        scan(
+            &self.fresh(function.name()).name,
+            provider_as_source(provider.map_err(from_datafusion)?),
+        )
     }
 }

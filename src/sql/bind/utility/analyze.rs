@@ -8,7 +8,10 @@ use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{ObjectName, Spanned, Statement};
 
 /// EXPLAIN ANALYZE of a query.
-pub(crate) fn bind_analyze(inner: &ParsedStatement, context: &BindContext<'_>) -> Result<BoundStatement> {
+pub(crate) fn bind_analyze(
+    inner: &ParsedStatement,
+    context: &BindContext<'_>,
+) -> Result<BoundStatement> {
     match bind(inner, context, &[])? {
         BoundStatement::Query(select) => {
             let lookup = select.lookup.as_ref().map(|l| crate::stream::explain::lookup(l, context.catalog));
@@ -23,8 +26,11 @@ pub(crate) fn bind_analyze(inner: &ParsedStatement, context: &BindContext<'_>) -
 pub(crate) fn bind_analyze_job(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
     let relation = binder.relation(name)?;
     if !matches!(relation.kind, RelationKind::MaterializedView | RelationKind::Sink) {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view or sink", relation.name))
-            .with_position(binder.positions().of_location(name.span().start)));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a materialized view or sink", relation.name),
+        )
+        .with_position(binder.positions().of_location(name.span().start)));
     }
     let job = relation.id;
     let text = format!(
@@ -34,9 +40,12 @@ pub(crate) fn bind_analyze_job(binder: &Binder<'_>, name: &ObjectName) -> Result
          UNION ALL SELECT fragment, shard, place, '  ' || operator, rows_in, rows_out, busy_us, CAST(NULL AS BIGINT), \
          state_rows, state_bytes FROM eddy_catalog.operators WHERE job = {job}) AS parts ORDER BY fragment, shard, place"
     );
-    let Some(StatementTree::Sql(statement)) = crate::parse::parse(&text)?.pop().map(|p| p.tree) else {
+    let Some(StatementTree::Sql(statement)) = crate::parse::parse(&text)?.pop().map(|p| p.tree)
+    else {
         return Err(Error::internal("a query was expected"));
     };
-    let Statement::Query(stats) = *statement else { return Err(Error::internal("a query was expected")) };
+    let Statement::Query(stats) = *statement else {
+        return Err(Error::internal("a query was expected"));
+    };
     Ok(BoundStatement::Query(Box::new(query::bind_select(binder, &stats)?)))
 }

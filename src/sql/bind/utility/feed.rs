@@ -23,7 +23,8 @@ fn followed(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
         return Ok(relation);
     }
     let message = format!("cannot subscribe to {} \"{}\"", relation.kind.name(), relation.name);
-    let error = Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint("Subscribe to a table or a materialized view.");
+    let error = Error::user(SqlState::WRONG_OBJECT_TYPE, message)
+        .with_hint("Subscribe to a table or a materialized view.");
     Err(error.with_position(binder.positions().of_location(name.span().start)))
 }
 
@@ -31,19 +32,33 @@ pub(crate) fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<Bou
     let named = binder.relation(&tree.name)?;
     let subscription = named.subscription.as_ref();
     if tree.is_subscription && subscription.is_none() {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a subscription", named.name))
-            .with_hint(format!("CREATE SUBSCRIPTION name FROM {}, or DECLARE .. CURSOR FOR SUBSCRIBE TO {}.", named.name, named.name)));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a subscription", named.name),
+        )
+        .with_hint(format!(
+            "CREATE SUBSCRIPTION name FROM {}, or DECLARE .. CURSOR FOR SUBSCRIBE TO {}.",
+            named.name, named.name
+        )));
     }
     let relation = match subscription.and_then(|s| binder.context.catalog.relations.get(&s.of)) {
         Some(of) => of.clone(),
         None => followed(binder, &tree.name)?,
     };
-    let shown = relation.columns.iter().filter(|c| !c.hidden).map(|c| Field::new(&c.name, c.data_type.clone(), true));
+    let shown = relation
+        .columns
+        .iter()
+        .filter(|c| !c.hidden)
+        .map(|c| Field::new(&c.name, c.data_type.clone(), true));
     let fields: Vec<Field> = if tree.is_subscription {
-        let own = [Field::new("op", DataType::Utf8, false), Field::new("rw_timestamp", DataType::Int64, true)];
+        let own = [
+            Field::new("op", DataType::Utf8, false),
+            Field::new("rw_timestamp", DataType::Int64, true),
+        ];
         shown.chain(own).collect()
     } else {
-        let progress = tree.has_progress.then(|| Field::new("eddy_progressed", DataType::Boolean, false));
+        let progress =
+            tree.has_progress.then(|| Field::new("eddy_progressed", DataType::Boolean, false));
         let own = [Field::new("eddy_epoch", DataType::Int64, false)].into_iter().chain(progress);
         own.chain([Field::new("eddy_diff", DataType::Int64, true)]).chain(shown).collect()
     };
@@ -58,26 +73,52 @@ pub(crate) fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<Bou
     })))
 }
 
-pub(crate) fn bind_subscription(binder: &Binder<'_>, tree: &SubscriptionTree) -> Result<BoundStatement> {
+pub(crate) fn bind_subscription(
+    binder: &Binder<'_>,
+    tree: &SubscriptionTree,
+) -> Result<BoundStatement> {
     let of = followed(binder, &tree.of)?;
-    let mut relation = match binder.new_named(&tree.name, RelationKind::Subscription, tree.if_not_exists)? {
-        Ok(relation) => relation,
-        Err(existing) => return Ok(existing),
-    };
-    let retention = tree.options.get("retention").map_or(Ok(RETENTION), |text| duration("retention", text))?;
+    let mut relation =
+        match binder.new_named(&tree.name, RelationKind::Subscription, tree.if_not_exists)? {
+            Ok(relation) => relation,
+            Err(existing) => return Ok(existing),
+        };
+    let retention =
+        tree.options.get("retention").map_or(Ok(RETENTION), |text| duration("retention", text))?;
     relation.depends_on = vec![of.id];
-    relation.subscription = Some(Subscription { of: of.id, retention_ms: retention.as_millis() as u64, ..Subscription::default() });
+    relation.subscription = Some(Subscription {
+        of: of.id,
+        retention_ms: retention.as_millis() as u64,
+        ..Subscription::default()
+    });
     let if_not_exists = tree.if_not_exists;
-    let create = CreateRelation { relation, graph: None, exists: false, if_not_exists, notices: Vec::new(), sequences: Vec::new() };
+    let create = CreateRelation {
+        relation,
+        graph: None,
+        exists: false,
+        if_not_exists,
+        notices: Vec::new(),
+        sequences: Vec::new(),
+    };
     Ok(BoundStatement::CreateRelation(Box::new(create)))
 }
 
 /// `1 day`, `1D`, `10s`.
 pub(crate) fn duration(option: &str, text: &str) -> Result<Duration> {
-    let wrong = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{option} must be a positive duration: \"{text}\""));
-    let parsed = parse_column(&DataType::Interval(IntervalUnit::MonthDayNano), &[Some(text)]).map_err(|_| wrong())?;
+    let wrong = || {
+        Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("{option} must be a positive duration: \"{text}\""),
+        )
+    };
+    let parsed = parse_column(&DataType::Interval(IntervalUnit::MonthDayNano), &[Some(text)])
+        .map_err(|_| wrong())?;
     let value = parsed.as_primitive::<IntervalMonthDayNanoType>().value(0);
     let days = i64::from(value.months) * 30 + i64::from(value.days);
     let nanos = i128::from(days) * 86_400_000_000_000 + i128::from(value.nanoseconds);
-    u64::try_from(nanos / 1_000_000).ok().filter(|millis| *millis > 0).map(Duration::from_millis).ok_or_else(wrong)
+    u64::try_from(nanos / 1_000_000)
+        .ok()
+        .filter(|millis| *millis > 0)
+        .map(Duration::from_millis)
+        .ok_or_else(wrong)
 }

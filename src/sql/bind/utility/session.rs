@@ -3,7 +3,9 @@
 use crate::bind::Binder;
 use crate::bind::ddl::{functions, schemas, truncate};
 use crate::parse::TransactionTree;
-use crate::statement::{BoundStatement, DiscardTarget, SavepointKind, TableLock, TransactionStatement};
+use crate::statement::{
+    BoundStatement, DiscardTarget, SavepointKind, TableLock, TransactionStatement,
+};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::simplify::SimplifyContext;
@@ -15,30 +17,44 @@ use sqlparser::ast::{self, Ident, ObjectName, ObjectType, Set, Statement};
 use std::sync::Arc;
 
 pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement> {
-    let savepoint = |kind, name: &Ident| Ok(BoundStatement::Transaction(TransactionStatement::Savepoint { kind, name: fold(name) }));
+    let savepoint = |kind, name: &Ident| {
+        Ok(BoundStatement::Transaction(TransactionStatement::Savepoint { kind, name: fold(name) }))
+    };
     match statement {
         Statement::Set(set) => bind_set(set),
         Statement::ShowVariable { variable } => Ok(show_variable(variable)),
-        Statement::Commit { chain, .. } => Ok(BoundStatement::Transaction(TransactionStatement::Commit { chains: *chain })),
+        Statement::Commit { chain, .. } => {
+            Ok(BoundStatement::Transaction(TransactionStatement::Commit { chains: *chain }))
+        }
         Statement::Rollback { savepoint: None, chain } => {
             Ok(BoundStatement::Transaction(TransactionStatement::Rollback { chains: *chain }))
         }
-        Statement::Rollback { savepoint: Some(name), .. } => savepoint(SavepointKind::RollBack, name),
+        Statement::Rollback { savepoint: Some(name), .. } => {
+            savepoint(SavepointKind::RollBack, name)
+        }
         Statement::Savepoint { name } => savepoint(SavepointKind::Set, name),
         Statement::ReleaseSavepoint { name } => savepoint(SavepointKind::Release, name),
-        Statement::CreateSchema { schema_name, if_not_exists, .. } => schemas::bind_create(binder, schema_name, *if_not_exists),
+        Statement::CreateSchema { schema_name, if_not_exists, .. } => {
+            schemas::bind_create(binder, schema_name, *if_not_exists)
+        }
         Statement::Drop { object_type: ObjectType::Schema, names, if_exists, cascade, .. } => {
             schemas::bind_drop(binder, names, *if_exists, *cascade)
         }
         Statement::Deallocate { name, .. } => {
-            let name = if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all") { None } else { Some(fold(name)) };
+            let name = if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all") {
+                None
+            } else {
+                Some(fold(name))
+            };
             Ok(BoundStatement::Deallocate { name })
         }
         Statement::Execute { name: Some(name), parameters, using, .. } if using.is_empty() => {
             let values = parameters.iter().map(|p| constant(binder, p)).collect::<Result<_>>()?;
             Ok(BoundStatement::Execute { name: binder.qualified(name)?.name, values })
         }
-        Statement::CreateType { name, representation } => crate::bind::ddl::user_types::bind_create(binder, name, representation.as_ref()),
+        Statement::CreateType { name, representation } => {
+            crate::bind::ddl::user_types::bind_create(binder, name, representation.as_ref())
+        }
         Statement::AlterType(alter) => crate::bind::ddl::user_types::bind_alter(binder, alter),
         Statement::CreateFunction(create) => functions::bind_create(binder, create),
         Statement::DropFunction(drop) => functions::bind_drop(binder, drop),
@@ -63,7 +79,11 @@ fn fold(ident: &Ident) -> String {
 /// The first words of a statement, for a refusal.
 fn words(statement: &Statement) -> String {
     let text = statement.to_string();
-    let words: Vec<&str> = text.split_whitespace().take_while(|w| w.chars().all(|c| c.is_ascii_uppercase())).take(3).collect();
+    let words: Vec<&str> = text
+        .split_whitespace()
+        .take_while(|w| w.chars().all(|c| c.is_ascii_uppercase()))
+        .take(3)
+        .collect();
     if words.is_empty() { "this statement".to_string() } else { words.join(" ") }
 }
 
@@ -80,7 +100,11 @@ fn show_variable(variable: &[Ident]) -> BoundStatement {
 }
 
 fn variable_name(name: &ObjectName) -> String {
-    name.0.iter().map(|p| p.as_ident().map_or_else(|| p.to_string(), |i| i.value.to_lowercase())).collect::<Vec<_>>().join(".")
+    name.0
+        .iter()
+        .map(|p| p.as_ident().map_or_else(|| p.to_string(), |i| i.value.to_lowercase()))
+        .collect::<Vec<_>>()
+        .join(".")
 }
 
 fn bind_set(set: &Set) -> Result<BoundStatement> {
@@ -88,25 +112,39 @@ fn bind_set(set: &Set) -> Result<BoundStatement> {
         Set::SingleAssignment { scope, variable, values, .. } => {
             let local = matches!(scope, Some(ast::ContextModifier::Local));
             let value = match values.as_slice() {
-                [ast::Expr::Identifier(i)] if i.quote_style.is_none() && i.value.eq_ignore_ascii_case("default") => None,
+                [ast::Expr::Identifier(i)]
+                    if i.quote_style.is_none() && i.value.eq_ignore_ascii_case("default") =>
+                {
+                    None
+                }
                 many => Some(many.iter().map(setting_text).collect::<Vec<_>>().join(", ")),
             };
             Ok(BoundStatement::SetVariable { name: variable_name(variable), value, local })
         }
         Set::SetTimeZone { local, value } => {
             let text = setting_text(value);
-            let value = if text.eq_ignore_ascii_case("default") || text.eq_ignore_ascii_case("local") { None } else { Some(text) };
+            let value =
+                if text.eq_ignore_ascii_case("default") || text.eq_ignore_ascii_case("local") {
+                    None
+                } else {
+                    Some(text)
+                };
             Ok(BoundStatement::SetVariable { name: "timezone".into(), value, local: *local })
         }
-        Set::SetNames { charset_name, .. } => {
-            Ok(BoundStatement::SetVariable { name: "client_encoding".into(), value: Some(charset_name.value.clone()), local: false })
-        }
+        Set::SetNames { charset_name, .. } => Ok(BoundStatement::SetVariable {
+            name: "client_encoding".into(),
+            value: Some(charset_name.value.clone()),
+            local: false,
+        }),
         Set::SetRole { context_modifier, role_name } => {
             let name = role_name.as_ref().map_or_else(|| "none".to_owned(), fold);
             let local = matches!(context_modifier, Some(ast::ContextModifier::Local));
             Ok(BoundStatement::SetVariable { name: "role".into(), value: Some(name), local })
         }
-        Set::SetSessionAuthorization(_) => Err(Error::unsupported("SET SESSION AUTHORIZATION is not supported").with_hint("Use SET ROLE.")),
+        Set::SetSessionAuthorization(_) => {
+            Err(Error::unsupported("SET SESSION AUTHORIZATION is not supported")
+                .with_hint("Use SET ROLE."))
+        }
         other => Err(Error::unsupported(format!("{other} is not supported"))),
     }
 }
@@ -121,22 +159,32 @@ fn setting_text(expr: &ast::Expr) -> String {
         // `SET TIME ZONE INTERVAL '+00:00' HOUR TO MINUTE`.
         ast::Expr::Interval(interval) => match setting_text(&interval.value) {
             east if !east.contains(':') => east,
-            east => east
-                .strip_prefix('-')
-                .map_or_else(|| format!("<{east}>-{}", east.trim_start_matches('+')), |west| format!("<{east}>+{west}")),
+            east => east.strip_prefix('-').map_or_else(
+                || format!("<{east}>-{}", east.trim_start_matches('+')),
+                |west| format!("<{east}>+{west}"),
+            ),
         },
         other => other.to_string(),
     }
 }
 
-pub(crate) fn bind_transaction(binder: &Binder<'_>, tree: &TransactionTree) -> Result<BoundStatement> {
+pub(crate) fn bind_transaction(
+    binder: &Binder<'_>,
+    tree: &TransactionTree,
+) -> Result<BoundStatement> {
     let (names, mode, nowait) = match tree {
-        TransactionTree::Ready(statement) => return Ok(BoundStatement::Transaction(statement.clone())),
+        TransactionTree::Ready(statement) => {
+            return Ok(BoundStatement::Transaction(statement.clone()));
+        }
         TransactionTree::Lock { tables, mode, nowait } => (tables, *mode, *nowait),
     };
     let mut tables = Vec::new();
     for name in names {
-        let relation = if mode == TableLock::Read { binder.relation(name)? } else { binder.target(name, "lock")? };
+        let relation = if mode == TableLock::Read {
+            binder.relation(name)?
+        } else {
+            binder.target(name, "lock")?
+        };
         binder.check_privilege(
             if mode == TableLock::Read { Privilege::Select } else { Privilege::Update },
             &PrivilegeObject::Relation(relation.id),
@@ -150,7 +198,8 @@ pub(crate) fn bind_transaction(binder: &Binder<'_>, tree: &TransactionTree) -> R
 pub(crate) fn constant(binder: &Binder<'_>, expr: &ast::Expr) -> Result<ScalarValue> {
     let schema = DFSchema::empty();
     let typed = binder.standalone(expr, &schema, None)?;
-    let simplifier = ExprSimplifier::new(SimplifyContext::builder().with_schema(Arc::new(schema)).build());
+    let simplifier =
+        ExprSimplifier::new(SimplifyContext::builder().with_schema(Arc::new(schema)).build());
     match simplifier.simplify(typed).map_err(|e| binder.failure(e))? {
         Expr::Literal(value, _) => Ok(value),
         other => Err(Error::unsupported(format!("\"{other}\" is not a constant"))),

@@ -20,21 +20,41 @@ impl ParsedStatement {
 pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
     let view = binder.relation(name)?;
     if view.kind != RelationKind::MaterializedView {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view", view.name))
-            .with_position(binder.positions().of_location(name.span().start)));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a materialized view", view.name),
+        )
+        .with_position(binder.positions().of_location(name.span().start)));
     }
-    let keeps_past =
-        |f: &Fragment| matches!(f.head, FragmentHead::TemporalJoin(_)) || f.chain.iter().any(|node| node.kind.name() == "EmitOnClose");
-    if binder.context.catalog.jobs.get(&view.id.into()).is_some_and(|job| job.graph.fragments.iter().any(keeps_past)) {
-        return Err(Error::unsupported("VERIFY of a view with EMIT ON WINDOW CLOSE or a temporal join is not supported")
-            .with_detail("Its rows depend on when its input arrived, which a query cannot repeat."));
+    let keeps_past = |f: &Fragment| {
+        matches!(f.head, FragmentHead::TemporalJoin(_))
+            || f.chain.iter().any(|node| node.kind.name() == "EmitOnClose")
+    };
+    if binder
+        .context
+        .catalog
+        .jobs
+        .get(&view.id.into())
+        .is_some_and(|job| job.graph.fragments.iter().any(keeps_past))
+    {
+        return Err(Error::unsupported(
+            "VERIFY of a view with EMIT ON WINDOW CLOSE or a temporal join is not supported",
+        )
+        .with_detail("Its rows depend on when its input arrived, which a query cannot repeat."));
     }
     let quoted = |name: &str| Ident::with_quote('"', name.replace('"', "\"\"")).to_string();
-    let columns: Vec<String> = view.columns.iter().filter(|c| !c.hidden).map(|c| quoted(&c.name)).collect();
-    let listed = |item: fn(usize, &String) -> String| columns.iter().enumerate().map(|(at, name)| item(at, name)).collect::<String>();
+    let columns: Vec<String> =
+        view.columns.iter().filter(|c| !c.hidden).map(|c| quoted(&c.name)).collect();
+    let listed = |item: fn(usize, &String) -> String| {
+        columns.iter().enumerate().map(|(at, name)| item(at, name)).collect::<String>()
+    };
     let rows = |suffix: &str, weight: i32| {
         let name = quoted(&format!("{}{suffix}", view.name));
-        format!("SELECT {weight} AS weight{} FROM {}.{name}", listed(|at, name| format!(", {name} AS c{at}")), quoted(&view.schema_name))
+        format!(
+            "SELECT {weight} AS weight{} FROM {}.{name}",
+            listed(|at, name| format!(", {name} AS c{at}")),
+            quoted(&view.schema_name)
+        )
     };
     let (stored, computed) = (rows("", -1), rows(DEFINITION, 1));
     let numbered = listed(|at, _| format!(", c{at}"));
@@ -47,7 +67,11 @@ pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<Boun
         numbered.strip_prefix(',').unwrap_or("()"),
     );
     let parsed = crate::parse::parse(&text)?.pop().map(|p| p.tree);
-    let Some(crate::parse::StatementTree::Sql(statement)) = parsed else { return Err(Error::internal("a query was expected")) };
-    let Statement::Query(differences) = *statement else { return Err(Error::internal("a query was expected")) };
+    let Some(crate::parse::StatementTree::Sql(statement)) = parsed else {
+        return Err(Error::internal("a query was expected"));
+    };
+    let Statement::Query(differences) = *statement else {
+        return Err(Error::internal("a query was expected"));
+    };
     Ok(BoundStatement::Query(Box::new(query::bind_select(binder, &differences)?)))
 }

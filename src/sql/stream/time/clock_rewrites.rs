@@ -8,7 +8,8 @@ use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{
-    Aggregate, BinaryExpr, Expr, ExprSchemable, Filter, LogicalPlan, Operator, Projection, Union, Volatility, binary_expr, ident, lit,
+    Aggregate, BinaryExpr, Expr, ExprSchemable, Filter, LogicalPlan, Operator, Projection, Union,
+    Volatility, binary_expr, ident, lit,
 };
 use eddyline_expr::intervals;
 use eddyline_expr::operators::Arithmetic;
@@ -39,8 +40,14 @@ fn threshold(holds: impl Fn(i64) -> Option<bool>) -> Option<i64> {
 /// What is left of an expression without the functions that rise with an age. An age has no months, and less than 24 hours beside its days.
 fn age_in<'e>(expr: &'e Expr, schema: &DFSchema) -> &'e Expr {
     match rising_core(expr, schema) {
-        whole @ Expr::ScalarFunction(call) if matches!(call.name(), "date_part" | "eddy_extract") => {
-            let field = call.args[0].as_literal().and_then(|field| field.try_as_str()?).unwrap_or_default().to_lowercase();
+        whole @ Expr::ScalarFunction(call)
+            if matches!(call.name(), "date_part" | "eddy_extract") =>
+        {
+            let field = call.args[0]
+                .as_literal()
+                .and_then(|field| field.try_as_str()?)
+                .unwrap_or_default()
+                .to_lowercase();
             if matches!(field.as_str(), "epoch" | "day" | "days") { &call.args[1] } else { whole }
         }
         other => intervals::spanned(other).unwrap_or(other),
@@ -51,9 +58,11 @@ fn age_in<'e>(expr: &'e Expr, schema: &DFSchema) -> &'e Expr {
 /// units, so a search finds the exact one at which the comparison changes.
 pub(super) fn solved_for_time(condition: &Expr, schema: &DFSchema) -> Option<Expr> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
-    let (function, op, constant) = if has_now(left) { (&**left, *op, &**right) } else { (&**right, op.swap()?, &**left) };
+    let (function, op, constant) =
+        if has_now(left) { (&**left, *op, &**right) } else { (&**right, op.swap()?, &**left) };
     let age @ Expr::ScalarFunction(call) = age_in(function, schema) else { return None };
-    let (Some(Arithmetic::Subtract), [later, earlier], Some(_)) = (Arithmetic::of(&call.func), &call.args[..], constant.as_literal())
+    let (Some(Arithmetic::Subtract), [later, earlier], Some(_)) =
+        (Arithmetic::of(&call.func), &call.args[..], constant.as_literal())
     else {
         return None;
     };
@@ -61,18 +70,39 @@ pub(super) fn solved_for_time(condition: &Expr, schema: &DFSchema) -> Option<Exp
     let (clock, time) = if is_past { (later, earlier) } else { (earlier, later) };
     let ty = age.get_type(schema).ok().filter(|_| rises_with_now(clock) && !has_now(time))?;
     let value = |units: i64| match &ty {
-        DataType::Interval(_) => Some(lit(ScalarValue::new_interval_mdn(0, (units / DAY_MICROS) as i32, units % DAY_MICROS * 1000))),
-        whole => ScalarValue::from(units).cast_to(whole).ok().filter(|_| whole.is_integer()).map(lit),
+        DataType::Interval(_) => Some(lit(ScalarValue::new_interval_mdn(
+            0,
+            (units / DAY_MICROS) as i32,
+            units % DAY_MICROS * 1000,
+        ))),
+        whole => {
+            ScalarValue::from(units).cast_to(whole).ok().filter(|_| whole.is_integer()).map(lit)
+        }
     };
     // The condition that `f(age) rising constant` holds, or that it does not.
     let bound = |rising: Operator, is_reached: bool| {
         let least = threshold(|units| {
             let given = value(units)?;
-            let at = function.clone().map_up(|part| Ok(if part == *age { Transformed::yes(given.clone()) } else { Transformed::no(part) }));
-            Some(evaluate_once(&binary_expr(at.ok()?.data, rising, constant.clone()), Volatility::Immutable)?.as_boolean().true_count() > 0)
+            let at = function.clone().map_up(|part| {
+                Ok(if part == *age {
+                    Transformed::yes(given.clone())
+                } else {
+                    Transformed::no(part)
+                })
+            });
+            Some(
+                evaluate_once(
+                    &binary_expr(at.ok()?.data, rising, constant.clone()),
+                    Volatility::Immutable,
+                )?
+                .as_boolean()
+                .true_count()
+                    > 0,
+            )
         })?;
         let op = if is_reached { Operator::GtEq } else { Operator::Lt };
-        let (op, shift) = if is_past { (op.swap()?, Arithmetic::Subtract) } else { (op, Arithmetic::Add) };
+        let (op, shift) =
+            if is_past { (op.swap()?, Arithmetic::Subtract) } else { (op, Arithmetic::Add) };
         Some(binary_expr(time.clone(), op, shift.call(clock.clone(), value(least)?)))
     };
     match op {
@@ -89,21 +119,43 @@ pub(crate) fn without_timed_filters(aggregate: &Aggregate) -> Result<Option<Aggr
     let mut calls = Vec::from_iter(aggregate.aggr_expr.iter().cloned().map(Expr::unalias));
     for call in &mut calls {
         let Expr::AggregateFunction(call) = call else { continue };
-        let timed = call.params.filter.take_if(|filter| has_now(filter)).map_or(lit(true), |filter| *filter);
-        let branch = conditions.iter().position(|known| *known == timed).unwrap_or(conditions.len());
+        let timed = call
+            .params
+            .filter
+            .take_if(|filter| has_now(filter))
+            .map_or(lit(true), |filter| *filter);
+        let branch =
+            conditions.iter().position(|known| *known == timed).unwrap_or(conditions.len());
         conditions.extend((branch == conditions.len()).then_some(timed));
         let is_own = ident(BRANCH).eq(lit(branch as i32));
-        call.params.filter = Some(Box::new(call.params.filter.take().into_iter().fold(is_own, |is_own, plain| is_own.and(*plain))));
+        call.params.filter = Some(Box::new(
+            call.params.filter.take().into_iter().fold(is_own, |is_own, plain| is_own.and(*plain)),
+        ));
     }
     if conditions.len() == 1 {
         return Ok(None);
     }
     let branch = |(condition, number): (Expr, i32)| {
-        let columns = aggregate.input.schema().columns().into_iter().map(Expr::Column).chain([lit(number).alias(BRANCH)]);
+        let columns = aggregate
+            .input
+            .schema()
+            .columns()
+            .into_iter()
+            .map(Expr::Column)
+            .chain([lit(number).alias(BRANCH)]);
         let rows = LogicalPlan::Filter(Filter::try_new(condition, aggregate.input.clone())?);
-        Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(columns.collect(), Arc::new(rows))?)))
+        Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(
+            columns.collect(),
+            Arc::new(rows),
+        )?)))
     };
     let inputs = conditions.into_iter().zip(0..).map(branch).collect::<Result<Vec<_>>>()?;
     let union = LogicalPlan::Union(Union { schema: inputs[0].schema().clone(), inputs });
-    Aggregate::try_new_with_schema(Arc::new(union), aggregate.group_expr.clone(), calls, aggregate.schema.clone()).map(Some)
+    Aggregate::try_new_with_schema(
+        Arc::new(union),
+        aggregate.group_expr.clone(),
+        calls,
+        aggregate.schema.clone(),
+    )
+    .map(Some)
 }

@@ -48,7 +48,8 @@ fn framed(args: &[Logical], schema: &DFSchema) -> Option<[Option<FrameExtent>; 2
             extent(units, shift.checked_sub(key_shift).filter(|_| base == key))
         }
     };
-    (!matches!(function, "lag" | "lead" | "ntile")).then(|| [side(start, "preceding", from), side(end, "following", to)])
+    (!matches!(function, "lag" | "lead" | "ntile"))
+        .then(|| [side(start, "preceding", from), side(end, "following", to)])
 }
 
 fn extents(call: &Logical, schema: &DFSchema) -> [Option<FrameExtent>; 2] {
@@ -65,8 +66,16 @@ fn extents(call: &Logical, schema: &DFSchema) -> [Option<FrameExtent>; 2] {
         ("row_number" | "rank" | "dense_rank" | "lag", None) => [None, none],
         ("lead" | "percent_rank" | "cume_dist" | "ntile", None) => [None, None],
         _ => [
-            if let WindowFrameBound::Preceding(by) = &frame.start_bound { extent(units, fixed_length(by)) } else { none },
-            if let WindowFrameBound::Following(by) = &frame.end_bound { extent(units, fixed_length(by)) } else { none },
+            if let WindowFrameBound::Preceding(by) = &frame.start_bound {
+                extent(units, fixed_length(by))
+            } else {
+                none
+            },
+            if let WindowFrameBound::Following(by) = &frame.end_bound {
+                extent(units, fixed_length(by))
+            } else {
+                none
+            },
         ],
     }
 }
@@ -75,10 +84,12 @@ impl FrameReach {
     /// Of calls over `schema`, each with the position of its result.
     pub(crate) fn of(calls: &[(usize, Logical)], schema: &DFSchema) -> Self {
         let gap = calls.first().and_then(|(_, call)| session_of(call)).map(|(_, gap)| gap);
-        if gap.is_some() && calls.iter().all(|(_, call)| session_of(call).map(|(_, gap)| gap) == gap) {
-            let is_end =
-                |call: &Logical| matches!(call, Logical::WindowFunction(f) if f.params.args[2] == datafusion::logical_expr::lit(true));
-            let finality = calls.iter().filter(|(_, call)| is_end(call)).map(|(at, _)| (*at, 1)).collect();
+        if gap.is_some()
+            && calls.iter().all(|(_, call)| session_of(call).map(|(_, gap)| gap) == gap)
+        {
+            let is_end = |call: &Logical| matches!(call, Logical::WindowFunction(f) if f.params.args[2] == datafusion::logical_expr::lit(true));
+            let finality =
+                calls.iter().filter(|(_, call)| is_end(call)).map(|(at, _)| (*at, 1)).collect();
             return FrameReach { back: None, ahead: None, session: gap, finality };
         }
         let widest = |side: usize| {
@@ -100,6 +111,9 @@ impl FrameReach {
         if ahead.rows > 0 && back.time > 0 {
             return None;
         }
-        Some((back.time.checked_add(ahead.time)?, RetainedRows::Last(back.rows.checked_add(ahead.rows)?)))
+        Some((
+            back.time.checked_add(ahead.time)?,
+            RetainedRows::Last(back.rows.checked_add(ahead.rows)?),
+        ))
     }
 }

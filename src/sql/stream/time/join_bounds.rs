@@ -26,11 +26,20 @@ struct TimeOrder {
 fn at_least(high: &Logical, low: &Logical, schema: &DFSchema) -> Option<(usize, usize, i64)> {
     let column = |expr: &Logical| {
         let (base, shift) = shifted(expr, schema);
-        Some((schema.index_of_column(base.try_as_col()?).ok()?, shift)).filter(|(at, _)| is_time(schema.field(*at).data_type()))
+        Some((schema.index_of_column(base.try_as_col()?).ok()?, shift))
+            .filter(|(at, _)| is_time(schema.field(*at).data_type()))
     };
-    let length = |value: &ScalarValue| if value.data_type().is_integer() { fixed_length(value) } else { intervals::span_micros(value) };
+    let length = |value: &ScalarValue| {
+        if value.data_type().is_integer() {
+            fixed_length(value)
+        } else {
+            intervals::span_micros(value)
+        }
+    };
     let difference = |expr: &Logical| match intervals::spanned(expr).unwrap_or(expr) {
-        Logical::ScalarFunction(call) if Arithmetic::of(&call.func) == Some(Arithmetic::Subtract) => {
+        Logical::ScalarFunction(call)
+            if Arithmetic::of(&call.func) == Some(Arithmetic::Subtract) =>
+        {
             Some((column(&call.args[0])?, column(&call.args[1])?))
         }
         _ => None,
@@ -41,25 +50,43 @@ fn at_least(high: &Logical, low: &Logical, schema: &DFSchema) -> Option<(usize, 
         _ => ((column(high)?, column(low)?), 0),
     };
     let is_day = |at: usize| *schema.field(at).data_type() == arrow::datatypes::DataType::Date32;
-    Some((a, b, distance.checked_add(b_shift)?.checked_sub(a_shift)?)).filter(|_| is_day(a) == is_day(b))
+    Some((a, b, distance.checked_add(b_shift)?.checked_sub(a_shift)?))
+        .filter(|_| is_day(a) == is_day(b))
 }
 
 fn time_orders(plan: &StreamPlan, join: &HashJoinOp) -> Vec<TimeOrder> {
     let width = plan.inputs[0].schema.len();
     let mut found: Vec<(usize, usize, i64)> = Vec::new();
-    for (left, right) in join.left_keys.iter().zip(&join.right_keys).filter(|(left, _)| is_time(plan.inputs[0].schema[**left].data_type()))
+    for (left, right) in join
+        .left_keys
+        .iter()
+        .zip(&join.right_keys)
+        .filter(|(left, _)| is_time(plan.inputs[0].schema[**left].data_type()))
     {
         found.extend([(*left, right + width, 0), (right + width, *left, 0)]);
     }
     let both = Schema::new([plan.inputs[0].schema.clone(), plan.inputs[1].schema.clone()].concat());
-    if let (Some(Ok(residual)), Ok(schema)) = (join.residual.as_ref().map(|residual| decode(&residual.bytes)), positional_schema(&both)) {
+    if let (Some(Ok(residual)), Ok(schema)) =
+        (join.residual.as_ref().map(|residual| decode(&residual.bytes)), positional_schema(&both))
+    {
         for condition in split_conjunction(&residual) {
             let Logical::BinaryExpr(BinaryExpr { left, op, right }) = condition else { continue };
-            found.extend(matches!(op, Operator::Gt | Operator::GtEq | Operator::Eq).then(|| at_least(left, right, &schema)).flatten());
-            found.extend(matches!(op, Operator::Lt | Operator::LtEq | Operator::Eq).then(|| at_least(right, left, &schema)).flatten());
+            found.extend(
+                matches!(op, Operator::Gt | Operator::GtEq | Operator::Eq)
+                    .then(|| at_least(left, right, &schema))
+                    .flatten(),
+            );
+            found.extend(
+                matches!(op, Operator::Lt | Operator::LtEq | Operator::Eq)
+                    .then(|| at_least(right, left, &schema))
+                    .flatten(),
+            );
         }
     }
-    let across = |(later, earlier, distance): (usize, usize, i64)| match (later.checked_sub(width), earlier.checked_sub(width)) {
+    let across = |(later, earlier, distance): (usize, usize, i64)| match (
+        later.checked_sub(width),
+        earlier.checked_sub(width),
+    ) {
         (None, Some(earlier)) => Some(TimeOrder { side: 0, later, earlier, distance }),
         (Some(later), None) => Some(TimeOrder { side: 1, later, earlier, distance }),
         _ => None,
@@ -76,37 +103,58 @@ impl TimeOrder {
     /// Below this bound such a row is not retracted either.
     fn settled_below(self, plan: &StreamPlan, inputs: &[ColumnBounds]) -> Option<TimeBound> {
         let unmatched = self.unmatched_below(inputs)?;
-        if plan.inputs[self.side].append_only { Some(unmatched) } else { Some(inputs[self.side][self.later].clone()?.and(unmatched)) }
+        if plan.inputs[self.side].append_only {
+            Some(unmatched)
+        } else {
+            Some(inputs[self.side][self.later].clone()?.and(unmatched))
+        }
     }
 }
 
 /// Whether the rows of a side are output by whether they match.
 fn is_preserved(kind: JoinKind, side: usize) -> bool {
-    if side == 0 { !matches!(kind, JoinKind::Inner | JoinKind::Right) } else { matches!(kind, JoinKind::Right | JoinKind::Full) }
+    if side == 0 {
+        !matches!(kind, JoinKind::Inner | JoinKind::Right)
+    } else {
+        matches!(kind, JoinKind::Right | JoinKind::Full)
+    }
 }
 
-pub(crate) fn joined(plan: &StreamPlan, join: &HashJoinOp, inputs: &[ColumnBounds]) -> ColumnBounds {
+pub(crate) fn joined(
+    plan: &StreamPlan,
+    join: &HashJoinOp,
+    inputs: &[ColumnBounds],
+) -> ColumnBounds {
     let (orders, width) = (time_orders(plan, join), inputs[0].len());
     let bound = |at: &usize| {
         let (side, column) = at.checked_sub(width).map_or((0, *at), |column| (1, column));
         // A padded row has NULL here, and could never be closed.
-        let own = inputs[side].get(column)?.clone().filter(|_| !is_preserved(join.kind, 1 - side))?;
+        let own =
+            inputs[side].get(column)?.clone().filter(|_| !is_preserved(join.kind, 1 - side))?;
         let mut orders = orders.iter().filter(|order| (order.side, order.later) == (side, column));
         Some(own.and(orders.find_map(|order| order.unmatched_below(inputs))?))
     };
     join.output.iter().map(bound).collect()
 }
 
-pub(crate) fn join_state(plan: &StreamPlan, join: &HashJoinOp, inputs: &[ColumnBounds]) -> Vec<StateBound> {
+pub(crate) fn join_state(
+    plan: &StreamPlan,
+    join: &HashJoinOp,
+    inputs: &[ColumnBounds],
+) -> Vec<StateBound> {
     let orders = time_orders(plan, join);
     let settled = |side: usize| {
-        orders.iter().filter(move |order| order.side == side).filter_map(|order| Some((order, order.settled_below(plan, inputs)?)))
+        orders
+            .iter()
+            .filter(move |order| order.side == side)
+            .filter_map(|order| Some((order, order.settled_below(plan, inputs)?)))
     };
     let of_side = |side: usize| {
         settled(side).find_map(|(order, mut bound)| {
             if is_preserved(join.kind, 1 - side) {
                 // Match counts are recomputed from both sides, so a row stays while one that it matches can still change.
-                let (_, others) = settled(1 - side).find(|(other, _)| other.later == order.earlier)?;
+                let (_, others) =
+                    settled(1 - side).find(|(other, _)| other.later == order.earlier)?;
                 bound = bound.and(others.then(&[TimeStep::Shift(order.distance)]));
             }
             Some(StateBound { side, column: order.later, bound, spared: None })

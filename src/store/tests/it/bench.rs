@@ -14,8 +14,17 @@ use rand::RngExt;
 use std::sync::Arc;
 
 fn desc() -> TableDesc {
-    let schema = Schema::new((0..3).map(|i| Field::new(format!("c{i}"), DataType::Int64, true)).collect::<Vec<_>>());
-    TableDesc { id: TableId(1), job: JobId(1), name: "t".into(), schema: Arc::new(schema), key: vec![], distribution: 0 }
+    let schema = Schema::new(
+        (0..3).map(|i| Field::new(format!("c{i}"), DataType::Int64, true)).collect::<Vec<_>>(),
+    );
+    TableDesc {
+        id: TableId(1),
+        job: JobId(1),
+        name: "t".into(),
+        schema: Arc::new(schema),
+        key: vec![],
+        distribution: 0,
+    }
 }
 
 /// 11-byte keys as the key codec gives for one BIGINT column: vnode, null tag, value.
@@ -34,7 +43,9 @@ fn write(ids: &mut Vec<u64>, epoch: u64) -> TableWrite {
     let columns: Vec<ArrayRef> = vec![
         Arc::new(Int64Array::from_iter_values(ids.iter().map(|id| *id as i64))),
         Arc::new(Int64Array::from_iter_values(ids.iter().map(|id| (id % 1000 + epoch) as i64))),
-        Arc::new(Int64Array::from_iter_values(ids.iter().map(|id| (id.wrapping_mul(epoch * 7919) >> 20) as i64))),
+        Arc::new(Int64Array::from_iter_values(
+            ids.iter().map(|id| (id.wrapping_mul(epoch * 7919) >> 20) as i64),
+        )),
     ];
     TableWrite {
         table: TableId(1),
@@ -60,7 +71,10 @@ struct Bench {
 impl Bench {
     async fn new(url: &str) -> Self {
         let version = Arc::new(StoreVersion::newest_format());
-        let store = Store::open(ObjectStorage::open(url).unwrap(), StoreConfig::default(), version.clone()).await.unwrap();
+        let store =
+            Store::open(ObjectStorage::open(url).unwrap(), StoreConfig::default(), version.clone())
+                .await
+                .unwrap();
         store.register(&desc());
         Bench { store, version }
     }
@@ -82,7 +96,8 @@ fn say(what: &str, rows: usize, nanos: u64) {
 #[test]
 #[ignore = "a benchmark: minutes, and only figures to look at"]
 fn upload_compaction_scan_and_get() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let dir = tempfile::tempdir().unwrap();
     runtime.block_on(async {
         let mut rng = eddyline_env::random::seeded(1);
@@ -97,7 +112,11 @@ fn upload_compaction_scan_and_get() {
             let middle = write.keys.len() / 2;
             let start = cpu_nanos();
             for (from, len) in [(0, middle), (middle, write.keys.len() - middle)] {
-                let part = TableWrite { keys: write.keys.slice(from, len), rows: write.rows.slice(from, len), ..write.clone() };
+                let part = TableWrite {
+                    keys: write.keys.slice(from, len),
+                    rows: write.rows.slice(from, len),
+                    ..write.clone()
+                };
                 bench.store.write(Epoch(epoch), part).unwrap();
             }
             put += cpu_nanos() - start;
@@ -125,23 +144,30 @@ fn upload_compaction_scan_and_get() {
         );
 
         let snapshot = bench.store.snapshot();
-        for (what, columns) in [("scan of several runs, 3 columns", None), ("scan of several runs, 1 column", Some(vec![1]))] {
+        for (what, columns) in [
+            ("scan of several runs, 3 columns", None),
+            ("scan of several runs, 1 column", Some(vec![1])),
+        ] {
             let start = cpu_nanos();
             let options = ScanOptions { columns, ..ScanOptions::default() };
-            let batches: Vec<RecordBatch> = snapshot.scan(TableId(1), Epoch::MAX, options).try_collect().await.unwrap();
+            let batches: Vec<RecordBatch> =
+                snapshot.scan(TableId(1), Epoch::MAX, options).try_collect().await.unwrap();
             say(what, batches.iter().map(|b| b.num_rows()).sum(), cpu_nanos() - start);
         }
-        for (what, batch, hit) in
-            [("get, batches of 1000, hit", 1000, true), ("get, one by one, hit", 1, true), ("get, batches of 1000, miss", 1000, false)]
-        {
+        for (what, batch, hit) in [
+            ("get, batches of 1000, hit", 1000, true),
+            ("get, one by one, hit", 1, true),
+            ("get, batches of 1000, miss", 1000, false),
+        ] {
             let wanted = |rng: &mut rand::rngs::SmallRng| {
                 let id = rng.random_range(0..1_000_000);
                 key(if hit { id } else { id + 5_000_000 })
             };
             for warm in [true, false] {
                 let count = 100_000;
-                let keys: Vec<BinaryArray> =
-                    (0..count / batch).map(|_| BinaryArray::from_iter_values((0..batch).map(|_| wanted(&mut rng)))).collect();
+                let keys: Vec<BinaryArray> = (0..count / batch)
+                    .map(|_| BinaryArray::from_iter_values((0..batch).map(|_| wanted(&mut rng))))
+                    .collect();
                 let start = cpu_nanos();
                 for keys in &keys {
                     snapshot.get(TableId(1), Epoch::MAX, keys, None).await.unwrap();
@@ -157,7 +183,8 @@ fn upload_compaction_scan_and_get() {
 #[test]
 #[ignore = "a benchmark: minutes, and only figures to look at"]
 fn scan_of_one_run() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let mut bench = Bench::new("memory://").await;
         let write = write(&mut (0..4_000_000).collect(), 1);
@@ -168,7 +195,11 @@ fn scan_of_one_run() {
         for columns in [None, Some(vec![1])] {
             let start = cpu_nanos();
             let mut rows = 0;
-            let mut stream = snapshot.scan(TableId(1), Epoch::MAX, ScanOptions { columns: columns.clone(), ..ScanOptions::default() });
+            let mut stream = snapshot.scan(
+                TableId(1),
+                Epoch::MAX,
+                ScanOptions { columns: columns.clone(), ..ScanOptions::default() },
+            );
             while let Some(batch) = stream.try_next().await.unwrap() {
                 rows += batch.num_rows();
             }

@@ -1,6 +1,8 @@
 //! What the store's tests share: a table of (key bytes, value, text), a store that can be reopened, reads as plain vectors.
 
-use arrow::array::{ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, StringArray};
+use arrow::array::{
+    ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, StringArray,
+};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use eddyline_env::failpoint::{self, FailpointAction};
 use eddyline_objects::ObjectStorage;
@@ -22,10 +24,20 @@ pub type KeyValueRow = (Vec<u8>, Option<i64>);
 
 /// A table with the columns `value` and `text` (which is made from the value).
 pub fn table_desc(id: u32) -> TableDesc {
-    let schema = Schema::new(vec![Field::new("value", DataType::Int64, true), Field::new("text", DataType::Utf8, true)]);
+    let schema = Schema::new(vec![
+        Field::new("value", DataType::Int64, true),
+        Field::new("text", DataType::Utf8, true),
+    ]);
     // Files then have a filter over the first 11 bytes of keys, too.
     let key = vec![KeyColumn::ascending(0), KeyColumn::ascending(1)];
-    TableDesc { id: TableId(id), job: JobId(1), name: format!("t{id}"), schema: Arc::new(schema), key, distribution: 1 }
+    TableDesc {
+        id: TableId(id),
+        job: JobId(1),
+        name: format!("t{id}"),
+        schema: Arc::new(schema),
+        key,
+        distribution: 1,
+    }
 }
 
 pub fn text(value: i64) -> String {
@@ -45,7 +57,11 @@ pub fn write(table: u32, rows: &[KeyValueRow]) -> TableWrite {
     TableWrite {
         table: TableId(table),
         keys: BinaryArray::from_iter_values(rows.iter().map(|(k, _)| k)),
-        rows: RecordBatch::try_new(table_desc(table).schema, vec![Arc::new(values) as ArrayRef, Arc::new(texts)]).unwrap(),
+        rows: RecordBatch::try_new(
+            table_desc(table).schema,
+            vec![Arc::new(values) as ArrayRef, Arc::new(texts)],
+        )
+        .unwrap(),
         tombstones: (deleted.true_count() > 0).then_some(deleted),
     }
 }
@@ -63,24 +79,46 @@ pub struct StoreFixture {
 /// With `EDDYLINE_TEST_STORE`, a URL with options such as that of an emulator, each store in memory becomes a new folder there.
 fn replaced(url: &str) -> String {
     match std::env::var("EDDYLINE_TEST_STORE") {
-        Ok(store) if url.starts_with("memory:") => store.replacen('?', &format!("/{:x}?", eddyline_env::random::next_u64()), 1),
+        Ok(store) if url.starts_with("memory:") => {
+            store.replacen('?', &format!("/{:x}?", eddyline_env::random::next_u64()), 1)
+        }
         _ => url.to_owned(),
     }
 }
 
-const POINTS: [&str; 5] = ["objects.put", "objects.put.done", "objects.get", "objects.list", "objects.delete"];
+const POINTS: [&str; 5] =
+    ["objects.put", "objects.put.done", "objects.get", "objects.list", "objects.delete"];
 
 impl StoreFixture {
     pub fn new(url: &str, config: StoreConfig, tables: Vec<TableDesc>) -> Self {
         let url = replaced(url);
-        let label = url.split_once("://").and_then(|(_, rest)| rest.split('/').next()).unwrap_or_default().to_owned();
-        StoreFixture { objects: ObjectStorage::open(&url).unwrap(), faulty: None, disk_cache: None, label, config, tables }
+        let label = url
+            .split_once("://")
+            .and_then(|(_, rest)| rest.split('/').next())
+            .unwrap_or_default()
+            .to_owned();
+        StoreFixture {
+            objects: ObjectStorage::open(&url).unwrap(),
+            faulty: None,
+            disk_cache: None,
+            label,
+            config,
+            tables,
+        }
     }
 
     /// The same as a remote store, perhaps with a disk cache of some size.
     pub fn remote(self, cache_bytes: Option<u64>) -> Self {
-        let objects = if self.objects.is_remote() { self.objects.clone() } else { self.objects.as_if_remote() };
-        StoreFixture { objects, disk_cache: cache_bytes.map(|bytes| (tempfile::tempdir().unwrap(), bytes)), ..self }
+        let objects = if self.objects.is_remote() {
+            self.objects.clone()
+        } else {
+            self.objects.as_if_remote()
+        };
+        StoreFixture {
+            objects,
+            disk_cache: cache_bytes.map(|bytes| (tempfile::tempdir().unwrap(), bytes)),
+            ..self
+        }
     }
 
     /// The same, with faults in a share (of 1000) of all requests.
@@ -99,7 +137,9 @@ impl StoreFixture {
     pub async fn open(&self, version: Arc<StoreVersion>) -> Store {
         let objects = self.faulty.as_ref().unwrap_or(&self.objects);
         let objects = match &self.disk_cache {
-            Some((folder, bytes)) => objects.clone().with_disk_cache(folder.path(), Some(*bytes)).await.unwrap(),
+            Some((folder, bytes)) => {
+                objects.clone().with_disk_cache(folder.path(), Some(*bytes)).await.unwrap()
+            }
             None => objects.clone(),
         };
         let store = Store::open(objects, self.config.clone(), version).await.unwrap();
@@ -118,10 +158,16 @@ impl StoreFixture {
 }
 
 /// Scans; the key is empty where the options do not ask for it, the value 0 where the column is not wanted.
-pub async fn scan(snapshot: &StoreSnapshot, table: u32, epoch: u64, options: ScanOptions) -> Result<Vec<(Vec<u8>, i64)>> {
+pub async fn scan(
+    snapshot: &StoreSnapshot,
+    table: u32,
+    epoch: u64,
+    options: ScanOptions,
+) -> Result<Vec<(Vec<u8>, i64)>> {
     let columns = options.columns.clone().unwrap_or(vec![0, 1]);
     let with_keys = options.with_keys;
-    let batches: Vec<RecordBatch> = snapshot.scan(TableId(table), Epoch(epoch), options).try_collect().await?;
+    let batches: Vec<RecordBatch> =
+        snapshot.scan(TableId(table), Epoch(epoch), options).try_collect().await?;
     let mut rows = vec![];
     for batch in batches {
         assert!(batch.num_rows() > 0);
@@ -132,7 +178,8 @@ pub async fn scan(snapshot: &StoreSnapshot, table: u32, epoch: u64, options: Sca
             if let (Some(value), Some(column)) = (value, at(1)) {
                 assert_eq!(batch.column(column).as_string::<i32>().value(row), text(value));
             }
-            let key = with_keys.then(|| batch.column(columns.len()).as_binary::<i32>().value(row).to_vec());
+            let key = with_keys
+                .then(|| batch.column(columns.len()).as_binary::<i32>().value(row).to_vec());
             rows.push((key.unwrap_or_default(), value.unwrap_or_default()));
         }
     }
@@ -140,8 +187,14 @@ pub async fn scan(snapshot: &StoreSnapshot, table: u32, epoch: u64, options: Sca
 }
 
 /// Gets; checks the text column on the way.
-pub async fn get(snapshot: &StoreSnapshot, table: u32, epoch: u64, wanted: &[Vec<u8>]) -> Result<Vec<(usize, i64)>> {
-    let (positions, rows) = snapshot.get(TableId(table), Epoch(epoch), &keys(wanted), Some(&[1, 0])).await?;
+pub async fn get(
+    snapshot: &StoreSnapshot,
+    table: u32,
+    epoch: u64,
+    wanted: &[Vec<u8>],
+) -> Result<Vec<(usize, i64)>> {
+    let (positions, rows) =
+        snapshot.get(TableId(table), Epoch(epoch), &keys(wanted), Some(&[1, 0])).await?;
     assert_eq!(positions.len(), rows.num_rows());
     let values = rows.column(1).as_primitive::<Int64Type>();
     for row in 0..rows.num_rows() {
@@ -170,7 +223,9 @@ pub fn random_scan(
     let options = ScanOptions {
         conditions: Vec::new(),
         range,
-        columns: [None, Some(vec![1]), Some(vec![1, 0]), Some(vec![]), Some(vec![0])][rng.random_range(0..5usize)].clone(),
+        columns: [None, Some(vec![1]), Some(vec![1, 0]), Some(vec![]), Some(vec![0])]
+            [rng.random_range(0..5usize)]
+        .clone(),
         reverse: rng.random_range(0..2) == 0,
         limit: [None, None, Some(rng.random_range(0..30))][rng.random_range(0..3usize)],
         with_keys: rng.random_range(0..2) == 0,
@@ -186,7 +241,8 @@ pub fn random_scan(
         Bound::Included(high) => key <= high,
         Bound::Excluded(high) => key < high,
     };
-    let mut expected: Vec<(Vec<u8>, i64)> = all.iter().filter(|(k, _)| low(k) && high(k)).cloned().collect();
+    let mut expected: Vec<(Vec<u8>, i64)> =
+        all.iter().filter(|(k, _)| low(k) && high(k)).cloned().collect();
     if options.reverse {
         expected.reverse();
     }
@@ -211,7 +267,11 @@ struct FakeDeletionAuthority<'a> {
 
 impl DeletionAuthority for FakeDeletionAuthority<'_> {
     fn advance_fence(&self, compactions_below: u64) -> BoxFuture<'_, Result<()>> {
-        let next = self.store.snapshot().version().fenced(&CommitFence { compactions_below, ..self.fence.clone() });
+        let next = self
+            .store
+            .snapshot()
+            .version()
+            .fenced(&CommitFence { compactions_below, ..self.fence.clone() });
         self.store.install(Arc::new(next));
         Box::pin(async { Ok(()) })
     }
@@ -224,7 +284,10 @@ impl DeletionAuthority for FakeDeletionAuthority<'_> {
 /// Collects garbage with the checkpoints up to an epoch closed.
 pub async fn collect(store: &Store, upto: u64) -> Result<usize> {
     store
-        .collect_garbage(&FakeDeletionAuthority { store, fence: CommitFence { checkpoints_upto: Epoch(upto), ..CommitFence::default() } })
+        .collect_garbage(&FakeDeletionAuthority {
+            store,
+            fence: CommitFence { checkpoints_upto: Epoch(upto), ..CommitFence::default() },
+        })
         .await
 }
 

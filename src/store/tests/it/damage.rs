@@ -49,11 +49,14 @@ async fn any_flipped_bit_is_an_error_that_names_the_object() {
     assert_eq!(read_all(&fixture.open(version.clone()).await).await.unwrap(), live * 4);
     assert!(bytes.len() > 3_000);
     for at in (0..bytes.len()).step_by(if cfg!(debug_assertions) { 7 } else { 1 }) {
-        let damaged = StoreFixture::new("memory://damaged", config(), vec![table_desc(1), table_desc(2)]);
+        let damaged =
+            StoreFixture::new("memory://damaged", config(), vec![table_desc(1), table_desc(2)]);
         let mut copy = bytes.to_vec();
         copy[at] ^= 1 << (at % 8);
         damaged.objects.put(&name, copy.into()).await.unwrap();
-        let error = read_all(&damaged.open(version.clone()).await).await.expect_err("a flipped bit was not seen");
+        let error = read_all(&damaged.open(version.clone()).await)
+            .await
+            .expect_err("a flipped bit was not seen");
         assert_eq!(error.kind(), ErrorKind::Corruption, "byte {at}: {error}");
         assert!(error.message().contains(&name), "byte {at}: {error}");
         let found = damaged.open(version.clone()).await.verify().await.unwrap().problems;
@@ -66,7 +69,8 @@ async fn any_flipped_bit_is_an_error_that_names_the_object() {
 async fn a_block_is_named_with_its_table() {
     let fixture = StoreFixture::new("memory://named", config(), vec![table_desc(1), table_desc(2)]);
     let (version, name, bytes) = one_file(&fixture).await;
-    let damaged = StoreFixture::new("memory://named-damaged", config(), vec![table_desc(1), table_desc(2)]);
+    let damaged =
+        StoreFixture::new("memory://named-damaged", config(), vec![table_desc(1), table_desc(2)]);
     let mut copy = bytes.to_vec();
     copy[40] ^= 4;
     damaged.objects.put(&name, copy.into()).await.unwrap();
@@ -82,7 +86,8 @@ async fn cut_and_missing_objects_are_errors() {
     let fixture = StoreFixture::new("memory://cut", config(), vec![table_desc(1), table_desc(2)]);
     let (version, name, bytes) = one_file(&fixture).await;
     for len in [0, 1, 19, 100, bytes.len() / 2, bytes.len() - 1] {
-        let damaged = StoreFixture::new("memory://cut-damaged", config(), vec![table_desc(1), table_desc(2)]);
+        let damaged =
+            StoreFixture::new("memory://cut-damaged", config(), vec![table_desc(1), table_desc(2)]);
         damaged.objects.put(&name, bytes.slice(..len)).await.unwrap();
         read_all(&damaged.open(version.clone()).await).await.unwrap_err();
         // Cut, but the version believes it: a version and an object that agree on a wrong size.
@@ -97,12 +102,15 @@ async fn cut_and_missing_objects_are_errors() {
     let error = read_all(&empty.open(version.clone()).await).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Corruption);
     assert!(error.message().contains("missing"), "{error}");
-    assert!(empty.open(version).await.verify().await.unwrap().problems[0].problem.contains("missing"));
+    assert!(
+        empty.open(version).await.verify().await.unwrap().problems[0].problem.contains("missing")
+    );
 }
 
 #[tokio::test]
 async fn a_compaction_of_damaged_files_fails_and_changes_nothing() {
-    let fixture = StoreFixture::new("memory://launder", config(), vec![table_desc(1), table_desc(2)]);
+    let fixture =
+        StoreFixture::new("memory://launder", config(), vec![table_desc(1), table_desc(2)]);
     let store = fixture.open(Arc::default()).await;
     let mut version = StoreVersion::default();
     for epoch in 1..=8 {

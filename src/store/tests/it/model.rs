@@ -56,7 +56,11 @@ struct StoreModel {
 
 impl StoreModel {
     async fn new(seed: u64, fixture: StoreFixture, faulty: bool) -> Self {
-        let version = Arc::new(if seed.is_multiple_of(4) { StoreVersion::default() } else { StoreVersion::newest_format() });
+        let version = Arc::new(if seed.is_multiple_of(4) {
+            StoreVersion::default()
+        } else {
+            StoreVersion::newest_format()
+        });
         let store = open(&fixture, &version, 0).await;
         StoreModel {
             rng: seeded(seed),
@@ -87,8 +91,13 @@ impl StoreModel {
         let domain = self.rng.random_range(0..2usize);
         let fails = self.faulty && self.chance(10);
         if fails {
-            let point =
-                ["objects.put", "objects.put.done", "objects.get", "objects.list", "objects.delete"][self.rng.random_range(0..5usize)];
+            let point = [
+                "objects.put",
+                "objects.put.done",
+                "objects.get",
+                "objects.list",
+                "objects.delete",
+            ][self.rng.random_range(0..5usize)];
             let times = self.rng.random_range(1..4);
             self.fixture.fail(point, Some(FailpointAction::Error(times)));
         }
@@ -117,7 +126,10 @@ impl StoreModel {
                 self.horizon = self.rng.random_range(self.horizon..=self.clock);
                 self.store.forget_before(Epoch(self.horizon));
             }
-            98 => self.apply(&VersionDelta { vacuum: Some(VacuumStep::Request), ..VersionDelta::default() }),
+            98 => self.apply(&VersionDelta {
+                vacuum: Some(VacuumStep::Request),
+                ..VersionDelta::default()
+            }),
             _ => {}
         }
         self.fixture.clear();
@@ -136,11 +148,13 @@ impl StoreModel {
             let mut rows: BTreeMap<Vec<u8>, Option<i64>> = BTreeMap::new();
             for _ in 0..self.rng.random_range(0..=count) {
                 let key = random_key(&mut self.rng);
-                let value = if self.chance(25) { None } else { Some(self.rng.random_range(0..1000)) };
+                let value =
+                    if self.chance(25) { None } else { Some(self.rng.random_range(0..1000)) };
                 rows.insert(key, value);
             }
             // Two shards: the vnode (the first two bytes) decides.
-            let (low, high): (Vec<KeyValueRow>, Vec<KeyValueRow>) = rows.into_iter().partition(|(key, _)| key[1] < 2);
+            let (low, high): (Vec<KeyValueRow>, Vec<KeyValueRow>) =
+                rows.into_iter().partition(|(key, _)| key[1] < 2);
             for part in [high, low] {
                 self.store.write(Epoch(epoch), common::write(*table, &part)).unwrap();
                 for (key, value) in part {
@@ -152,7 +166,10 @@ impl StoreModel {
     }
 
     async fn upload(&mut self, domain: usize) {
-        let Some(epoch) = self.open[domain].last().copied().filter(|e| *e > self.sealed[domain]) else { return };
+        let Some(epoch) = self.open[domain].last().copied().filter(|e| *e > self.sealed[domain])
+        else {
+            return;
+        };
         let tables: Vec<TableId> = DOMAINS[domain].iter().map(|t| TableId(*t)).collect();
         let store = self.store.clone();
         let upload = store.upload(&tables, Epoch(epoch));
@@ -208,27 +225,52 @@ impl StoreModel {
         }
         for (planned, delta) in std::mem::take(&mut self.compactions).into_iter().rev() {
             // Long merges take longer.
-            let has_level_0 = self.version.levels.iter().take(1).flatten().any(|file| delta.removed.contains(&file.object));
-            if self.chance(if has_level_0 { 80 } else { 30 }) { self.apply(&delta) } else { self.compactions.push((planned, delta)) }
+            let has_level_0 = self
+                .version
+                .levels
+                .iter()
+                .take(1)
+                .flatten()
+                .any(|file| delta.removed.contains(&file.object));
+            if self.chance(if has_level_0 { 80 } else { 30 }) {
+                self.apply(&delta)
+            } else {
+                self.compactions.push((planned, delta))
+            }
         }
     }
 
     /// Reads the next page of a scan that goes on through all changes.
     async fn check_page(&mut self, table: u32, epoch: u64) {
         let (read_ahead, after) = self.pages.remove(&table).unwrap_or_default();
-        let expected: Vec<_> = shown(&self.rows, table, epoch).into_iter().filter(|(key, _)| Some(key) > after.as_ref()).take(17).collect();
+        let expected: Vec<_> = shown(&self.rows, table, epoch)
+            .into_iter()
+            .filter(|(key, _)| Some(key) > after.as_ref())
+            .take(17)
+            .collect();
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let snapshot = self.store.snapshot();
-        let options =
-            ScanOptions { range, limit: Some(17), with_keys: true, read_ahead: Some(read_ahead.clone()), ..ScanOptions::default() };
-        assert_eq!(with_retries(|| common::scan(&snapshot, table, epoch, options.clone())).await, expected);
+        let options = ScanOptions {
+            range,
+            limit: Some(17),
+            with_keys: true,
+            read_ahead: Some(read_ahead.clone()),
+            ..ScanOptions::default()
+        };
+        assert_eq!(
+            with_retries(|| common::scan(&snapshot, table, epoch, options.clone())).await,
+            expected
+        );
         self.pages.extend(expected.last().map(|(key, _)| (table, (read_ahead, Some(key.clone())))));
     }
 
     /// Checkpoints and a compaction may commit between the upload of a flush and its commit.
     async fn flush(&mut self) {
         let store = self.store.clone();
-        let Some(result) = self.unless_it_crashes(store.flush_once(async |delta| delta)).await else { return };
+        let Some(result) = self.unless_it_crashes(store.flush_once(async |delta| delta)).await
+        else {
+            return;
+        };
         match result {
             Ok(_) if self.chance(15) => {}
             Ok(delta) => {
@@ -237,7 +279,11 @@ impl StoreModel {
                     self.commit(domain);
                     self.compact().await;
                 }
-                self.version = Arc::new(self.version.apply(&delta.expect("the memtable has rows")).expect("one flush runs at a time"));
+                self.version = Arc::new(
+                    self.version
+                        .apply(&delta.expect("the memtable has rows"))
+                        .expect("one flush runs at a time"),
+                );
                 self.store.install(self.version.clone());
             }
             Err(e) => assert!(self.faulty, "{e}"),
@@ -246,7 +292,8 @@ impl StoreModel {
 
     /// Runs `work`, or simulates a crash at one of its requests, reopens the store and returns `None`.
     async fn unless_it_crashes<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
-        let polls = if self.faulty && self.chance(10) { self.rng.random_range(0..12) } else { usize::MAX };
+        let polls =
+            if self.faulty && self.chance(10) { self.rng.random_range(0..12) } else { usize::MAX };
         let mut work = Box::pin(work);
         let mut left = polls;
         let done = std::future::poll_fn(|cx| {
@@ -277,7 +324,12 @@ impl StoreModel {
 
     fn hold(&mut self) {
         if self.held.len() < 3 {
-            self.held.push((self.store.snapshot(), self.rows.clone(), self.committed, self.open.clone()));
+            self.held.push((
+                self.store.snapshot(),
+                self.rows.clone(),
+                self.committed,
+                self.open.clone(),
+            ));
         }
     }
 
@@ -298,7 +350,9 @@ impl StoreModel {
             self.check_page(table, epoch).await;
         }
         if self.committed[domain] > 0 {
-            let old = snapshot.get(TableId(table), Epoch(self.committed[domain] - 1), &common::keys(&[]), None).await;
+            let old = snapshot
+                .get(TableId(table), Epoch(self.committed[domain] - 1), &common::keys(&[]), None)
+                .await;
             assert_eq!(old.unwrap_err().kind(), eddyline_types::ErrorKind::Conflict);
         }
         if HISTORY_TABLES.contains(&table) {
@@ -312,13 +366,28 @@ impl StoreModel {
         let commit = self.commits[domain].iter().rev().find(|commit| **commit <= epoch).copied();
         match (snapshot.at(TableId(table), Epoch(epoch)), commit) {
             (Some((past, at)), commit) => {
-                check_read(&mut self.rng, &past, &shown(&self.rows, table, commit.unwrap_or(0)), table, at.0).await
+                check_read(
+                    &mut self.rng,
+                    &past,
+                    &shown(&self.rows, table, commit.unwrap_or(0)),
+                    table,
+                    at.0,
+                )
+                .await
             }
             (None, Some(_)) if table == FOLLOWED_TABLE => {
                 let has_expired = |commit: &u64| epoch < *commit && *commit <= self.horizon;
-                assert!(self.commits[domain].iter().any(has_expired), "no commit after {epoch} is as old as {}", self.horizon);
+                assert!(
+                    self.commits[domain].iter().any(has_expired),
+                    "no commit after {epoch} is as old as {}",
+                    self.horizon
+                );
             }
-            (None, commit) => assert!(commit.is_none() || epoch < self.horizon, "epoch {epoch} is younger than {}", self.horizon),
+            (None, commit) => assert!(
+                commit.is_none() || epoch < self.horizon,
+                "epoch {epoch} is younger than {}",
+                self.horizon
+            ),
         }
     }
 }
@@ -340,7 +409,8 @@ fn random_key(rng: &mut SmallRng) -> Vec<u8> {
     let mut key = vec![0, rng.random_range(0..4)];
     match rng.random_range(0..3) {
         0 => key.extend_from_slice(&[1, rng.random_range(0..40)]),
-        1 => key.extend_from_slice(format!("some-long-prefix-{}", rng.random_range(0..40)).as_bytes()),
+        1 => key
+            .extend_from_slice(format!("some-long-prefix-{}", rng.random_range(0..40)).as_bytes()),
         _ => key.extend_from_slice(&vec![0; rng.random_range(0..20)]),
     }
     key
@@ -357,9 +427,13 @@ fn pick_epoch(rng: &mut SmallRng, committed: u64, open: &[u64]) -> u64 {
 
 /// What the model shows of a table at an epoch.
 fn shown(rows: &ModelRows, table: u32, epoch: u64) -> Vec<(Vec<u8>, i64)> {
-    let visible = |versions: &Vec<(u64, Option<i64>)>| versions.iter().rev().find(|(e, _)| *e <= epoch).and_then(|(_, value)| *value);
+    let visible = |versions: &Vec<(u64, Option<i64>)>| {
+        versions.iter().rev().find(|(e, _)| *e <= epoch).and_then(|(_, value)| *value)
+    };
     let of_table = rows.range((table, vec![])..(table + 1, vec![]));
-    of_table.filter_map(|((_, key), versions)| visible(versions).map(|v| (key.clone(), v))).collect()
+    of_table
+        .filter_map(|((_, key), versions)| visible(versions).map(|v| (key.clone(), v)))
+        .collect()
 }
 
 /// Retries while the store is unavailable. Any other error fails the test.
@@ -374,7 +448,13 @@ async fn with_retries<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) ->
 }
 
 /// Checks every read method against the expected rows.
-async fn check_read(rng: &mut SmallRng, snapshot: &StoreSnapshot, all: &[(Vec<u8>, i64)], table: u32, epoch: u64) {
+async fn check_read(
+    rng: &mut SmallRng,
+    snapshot: &StoreSnapshot,
+    all: &[(Vec<u8>, i64)],
+    table: u32,
+    epoch: u64,
+) {
     let (options, expected) = common::random_scan(rng, all, random_key);
     let got = with_retries(|| common::scan(snapshot, table, epoch, options.clone())).await;
     assert_eq!(got, expected, "scan of table {table} at {epoch}: {options:?}");
@@ -384,27 +464,47 @@ async fn check_read(rng: &mut SmallRng, snapshot: &StoreSnapshot, all: &[(Vec<u8
         wanted.sort();
         wanted.dedup();
     }
-    let expected: Vec<(usize, i64)> =
-        wanted.iter().enumerate().filter_map(|(i, key)| all.binary_search_by(|(k, _)| k.cmp(key)).ok().map(|at| (i, all[at].1))).collect();
+    let expected: Vec<(usize, i64)> = wanted
+        .iter()
+        .enumerate()
+        .filter_map(|(i, key)| {
+            all.binary_search_by(|(k, _)| k.cmp(key)).ok().map(|at| (i, all[at].1))
+        })
+        .collect();
     let got = with_retries(|| common::get(snapshot, table, epoch, &wanted)).await;
     assert_eq!(got, expected, "get from table {table} at {epoch}");
 
     let length = rng.random_range(1..16);
-    let mut prefixes: Vec<Vec<u8>> = (0..rng.random_range(0..20)).map(|_| random_key(rng)).collect();
+    let mut prefixes: Vec<Vec<u8>> =
+        (0..rng.random_range(0..20)).map(|_| random_key(rng)).collect();
     prefixes.iter_mut().for_each(|p| p.resize(length, 0));
     prefixes.sort();
     prefixes.dedup();
-    let expected: Vec<i64> = all.iter().filter(|(key, _)| prefixes.iter().any(|p| key.starts_with(p))).map(|(_, value)| *value).collect();
+    let expected: Vec<i64> = all
+        .iter()
+        .filter(|(key, _)| prefixes.iter().any(|p| key.starts_with(p)))
+        .map(|(_, value)| *value)
+        .collect();
     let keys = common::keys(&prefixes);
-    let got = with_retries(|| snapshot.get_prefixes(TableId(table), Epoch(epoch), &keys, usize::MAX)).await.unwrap();
+    let got =
+        with_retries(|| snapshot.get_prefixes(TableId(table), Epoch(epoch), &keys, usize::MAX))
+            .await
+            .unwrap();
     let got = got.column(0).as_primitive::<Int64Type>().values().to_vec();
     assert_eq!(got, expected, "rows of table {table} at {epoch} by {prefixes:?}");
 
     let ranges: Vec<_> = prefixes.iter().cloned().map(eddyline_types::key::prefix_range).collect();
     let options = ScanOptions { columns: Some(vec![0]), ..ScanOptions::default() };
-    let batches: Vec<_> =
-        with_retries(|| snapshot.scan_ranges(TableId(table), Epoch(epoch), ranges.clone(), options.clone()).try_collect()).await;
-    let got: Vec<i64> = batches.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values().to_vec()).collect();
+    let batches: Vec<_> = with_retries(|| {
+        snapshot
+            .scan_ranges(TableId(table), Epoch(epoch), ranges.clone(), options.clone())
+            .try_collect()
+    })
+    .await;
+    let got: Vec<i64> = batches
+        .iter()
+        .flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values().to_vec())
+        .collect();
     assert_eq!(got, expected, "ranges of table {table} at {epoch} by {prefixes:?}");
 }
 
@@ -422,7 +522,8 @@ async fn run(seed: u64, steps: usize, fixture: StoreFixture, faulty: bool) {
     for _ in 0..2 {
         with_retries(|| common::collect(&world.store, u64::MAX)).await;
     }
-    let on_disk: BTreeSet<String> = world.fixture.objects.list("sst/").await.unwrap().into_iter().map(|o| o.name).collect();
+    let on_disk: BTreeSet<String> =
+        world.fixture.objects.list("sst/").await.unwrap().into_iter().map(|o| o.name).collect();
     let named: BTreeSet<String> = world.version.files().map(|f| f.object.clone()).collect();
     if !faulty {
         assert_eq!(on_disk, named);
@@ -435,18 +536,37 @@ async fn run(seed: u64, steps: usize, fixture: StoreFixture, faulty: bool) {
 /// `count` for a nightly run, a quarter of them on a release build, and fewer on the `dev` build.
 fn seeds(count: u64) -> Vec<u64> {
     let divisor = if cfg!(debug_assertions) { 32 } else { 4 };
-    let count = if std::env::var_os("EDDYLINE_NIGHTLY").is_some() { count } else { count.div_ceil(divisor) };
+    let count = if std::env::var_os("EDDYLINE_NIGHTLY").is_some() {
+        count
+    } else {
+        count.div_ceil(divisor)
+    };
     match std::env::var("EDDYLINE_SEED") {
         Ok(seed) => vec![seed.parse().expect("EDDYLINE_SEED is a number")],
-        Err(_) => (0..std::env::var("EDDYLINE_CASES").ok().and_then(|c| c.parse().ok()).unwrap_or(count)).collect(),
+        Err(_) => {
+            (0..std::env::var("EDDYLINE_CASES").ok().and_then(|c| c.parse().ok()).unwrap_or(count))
+                .collect()
+        }
     }
 }
 
-fn all_seeds(name: &str, count: u64, steps: usize, faulty: bool, fixture: impl Fn(u64) -> StoreFixture) {
+fn all_seeds(
+    name: &str,
+    count: u64,
+    steps: usize,
+    faulty: bool,
+    fixture: impl Fn(u64) -> StoreFixture,
+) {
     for seed in seeds(count) {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
         let fixture = fixture(seed);
-        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(run(seed, steps, fixture, faulty))));
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            runtime.block_on(run(seed, steps, fixture, faulty))
+        }));
         if let Err(panic) = result {
             eprintln!("{name}: failed with EDDYLINE_SEED={seed}");
             std::panic::resume_unwind(panic);
@@ -475,7 +595,11 @@ fn agrees_with_the_model_in_memory() {
     // Many short histories, for what is rare, and a few long ones, for what grows.
     for (name, count, steps) in [("memory", 10_000, 30), ("long", 40, 400)] {
         all_seeds(name, count, steps, false, |seed| {
-            StoreFixture::new(&format!("memory://{name}-{seed}"), config(), vec![table_desc(1), table_desc(2), table_desc(3)])
+            StoreFixture::new(
+                &format!("memory://{name}-{seed}"),
+                config(),
+                vec![table_desc(1), table_desc(2), table_desc(3)],
+            )
         });
     }
 }
@@ -484,14 +608,19 @@ fn agrees_with_the_model_in_memory() {
 fn agrees_with_the_model_when_the_object_store_fails() {
     all_seeds("faulty", 1000, 50, true, |seed| {
         let tables = vec![table_desc(1), table_desc(2), table_desc(3)];
-        StoreFixture::new(&format!("memory://faulty-{seed}"), config(), tables).with_faults(seed, 10)
+        StoreFixture::new(&format!("memory://faulty-{seed}"), config(), tables)
+            .with_faults(seed, 10)
     });
 }
 
 #[test]
 fn agrees_with_the_model_on_a_remote_store() {
     all_seeds("remote", 120, 200, true, |seed| {
-        let fixture = StoreFixture::new(&format!("memory://remote-{seed}"), config(), vec![table_desc(1), table_desc(2), table_desc(3)]);
+        let fixture = StoreFixture::new(
+            &format!("memory://remote-{seed}"),
+            config(),
+            vec![table_desc(1), table_desc(2), table_desc(3)],
+        );
         fixture.remote([None, Some(20_000), Some(1 << 30)][seed as usize % 3]).with_faults(seed, 5)
     });
 }
@@ -500,7 +629,11 @@ fn agrees_with_the_model_on_a_remote_store() {
 fn agrees_with_the_model_on_disk() {
     let dir = tempfile::tempdir().unwrap();
     all_seeds("disk", 4, 80, false, |seed| {
-        StoreFixture::new(dir.path().join(seed.to_string()).to_str().unwrap(), config(), vec![table_desc(1), table_desc(2), table_desc(3)])
+        StoreFixture::new(
+            dir.path().join(seed.to_string()).to_str().unwrap(),
+            config(),
+            vec![table_desc(1), table_desc(2), table_desc(3)],
+        )
     });
 }
 

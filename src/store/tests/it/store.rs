@@ -21,7 +21,12 @@ fn put(store: &Store, epoch: u64, key: u8, value: Option<i64>) {
 }
 
 async fn all(store: &Store, epoch: u64) -> Vec<i64> {
-    common::scan(&store.snapshot(), 1, epoch, ScanOptions::default()).await.unwrap().into_iter().map(|(_, v)| v).collect()
+    common::scan(&store.snapshot(), 1, epoch, ScanOptions::default())
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|(_, v)| v)
+        .collect()
 }
 
 fn commit(store: &Store, version: &mut Arc<StoreVersion>, delta: &VersionDelta) {
@@ -35,7 +40,10 @@ async fn writes_are_readable_at_their_epoch_and_survive_their_commit() {
     put(&store, 10, 1, Some(1));
     put(&store, 11, 1, Some(2));
     put(&store, 11, 2, Some(3));
-    assert_eq!((all(&store, 9).await, all(&store, 10).await, all(&store, 11).await), (vec![], vec![1], vec![2, 3]));
+    assert_eq!(
+        (all(&store, 9).await, all(&store, 10).await, all(&store, 11).await),
+        (vec![], vec![1], vec![2, 3])
+    );
     let delta = store.upload(&[T], Epoch(11)).await.unwrap();
     assert_eq!(delta.committed, [(T, Epoch(11))]);
     assert!(store.buffered_bytes() > 0, "readable until it is installed");
@@ -67,9 +75,22 @@ async fn writes_into_closed_epochs_and_wrong_writes_are_errors() {
     put(&store, 10, 1, Some(1));
     store.upload(&[T], Epoch(10)).await.unwrap();
     assert!(store.write(Epoch(10), common::write(1, &[(vec![0, 0, 9], Some(1))])).is_err());
-    assert!(store.write(Epoch(11), common::write(9, &[(vec![0, 0, 9], Some(1))])).is_err(), "not registered");
-    assert!(store.write(Epoch(11), common::write(1, &[(vec![2], Some(1)), (vec![1], Some(1))])).is_err(), "not ascending");
-    assert!(store.write(Epoch(11), common::write(1, &[(vec![1], Some(1)), (vec![1], Some(1))])).is_err(), "twice");
+    assert!(
+        store.write(Epoch(11), common::write(9, &[(vec![0, 0, 9], Some(1))])).is_err(),
+        "not registered"
+    );
+    assert!(
+        store
+            .write(Epoch(11), common::write(1, &[(vec![2], Some(1)), (vec![1], Some(1))]))
+            .is_err(),
+        "not ascending"
+    );
+    assert!(
+        store
+            .write(Epoch(11), common::write(1, &[(vec![1], Some(1)), (vec![1], Some(1))]))
+            .is_err(),
+        "twice"
+    );
     assert!(store.upload(&[T], Epoch(10)).await.is_err(), "uploaded before");
     // A key twice in one epoch by two writes is found when they meet.
     put(&store, 12, 1, Some(1));
@@ -126,7 +147,11 @@ async fn compactions_leave_out_rows_that_are_too_old() {
         }
         store.forget_rows_below([(T, first_key), (TableId(2), vec![9])].into());
         let newest = epochs.end - 1;
-        assert_eq!(all(&store, newest).await.last(), Some(&(newest as i64)), "they are there until then");
+        assert_eq!(
+            all(&store, newest).await.last(),
+            Some(&(newest as i64)),
+            "they are there until then"
+        );
         let delta = store.compact_once().await.unwrap().expect("eight small files");
         commit(&store, &mut version, &delta);
         assert_eq!(all(&store, newest).await, left.collect::<Vec<i64>>());
@@ -168,7 +193,11 @@ async fn a_rollback_forgets_what_is_not_committed() {
     put(&store, 3, 1, Some(3));
     store.discard(&[T]);
     assert_eq!((all(&store, 9).await, store.buffered_bytes()), (vec![1], 0));
-    assert_eq!(common::collect(&store, 3).await.unwrap(), 1, "the upload that will not be committed");
+    assert_eq!(
+        common::collect(&store, 3).await.unwrap(),
+        1,
+        "the upload that will not be committed"
+    );
     put(&store, 4, 2, Some(5));
     let delta = store.upload(&[T], Epoch(4)).await.unwrap();
     commit(&store, &mut version, &delta);
@@ -199,7 +228,8 @@ async fn garbage_waits_for_readers_and_for_the_fence() {
     drop(reader);
     assert_eq!(common::collect(&store, 8).await.unwrap(), 8);
     fixture.objects.put("sst/orphan", bytes::Bytes::new()).await.unwrap();
-    let patient = StoreConfig { reader_grace: std::time::Duration::from_secs(60), ..StoreConfig::default() };
+    let patient =
+        StoreConfig { reader_grace: std::time::Duration::from_secs(60), ..StoreConfig::default() };
     let other = Store::open(fixture.objects.clone(), patient, version.clone()).await.unwrap();
     assert_eq!(common::collect(&other, 8).await.unwrap(), 0, "other nodes may be reading");
     assert_eq!(common::collect(&store, 8).await.unwrap(), 1);
@@ -232,7 +262,11 @@ async fn full_compaction_runs_on_request() {
         commit(&store, &mut version, &delta);
     }
     assert!(store.compact_once().await.unwrap().is_none(), "three small files are in shape");
-    commit(&store, &mut version, &VersionDelta { vacuum: Some(VacuumStep::Request), ..Default::default() });
+    commit(
+        &store,
+        &mut version,
+        &VersionDelta { vacuum: Some(VacuumStep::Request), ..Default::default() },
+    );
     let all = store.wait_for_vacuum();
     tokio::pin!(all);
     assert!(futures::poll!(&mut all).is_pending());

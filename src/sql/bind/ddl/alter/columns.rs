@@ -21,11 +21,15 @@ use std::sync::Arc;
 impl AlterTableBinder<'_, '_> {
     fn check_unread_by_name(&self, position: usize, what: &str) -> Result<()> {
         let Some(spec) = &self.new.spec else { return Ok(()) };
-        if self.new.cdc_source().is_some() && spec.options.get(INCLUDE_TIMESTAMP) != Some(&self.new.columns[position].name) {
+        if self.new.cdc_source().is_some()
+            && spec.options.get(INCLUDE_TIMESTAMP) != Some(&self.new.columns[position].name)
+        {
             return Ok(());
         }
-        Err(Error::unsupported(format!("{what} a column of a table with a connector is not supported"))
-            .with_hint("The connector reads it by this name. Create another table, or a view."))
+        Err(Error::unsupported(format!(
+            "{what} a column of a table with a connector is not supported"
+        ))
+        .with_hint("The connector reads it by this name. Create another table, or a view."))
     }
 
     /// Whether the column was added.
@@ -36,14 +40,20 @@ impl AlterTableBinder<'_, '_> {
         let mut column = create::column(self.binder, tree)?;
         (column.nullable, column.required) = (true, !column.nullable || tree.numbered.is_some());
         column.history = vec![(NOW, None)];
-        let has_default = column.effective_default().is_some_and(|d| !d.eq_ignore_ascii_case("null"));
+        let has_default =
+            column.effective_default().is_some_and(|d| !d.eq_ignore_ascii_case("null"));
         let is_computed = has_default || column.generated.is_some() || tree.numbered.is_some();
         if self.new.cdc_source().is_some() && is_computed {
-            return Err(Error::unsupported("a new column of a captured table gets its values from the source, and has no default"));
+            return Err(Error::unsupported(
+                "a new column of a captured table gets its values from the source, and has no default",
+            ));
         }
-        column.initial_default = self.constant_default(&column, tree).map(initial_default::encode).transpose()?;
+        column.initial_default =
+            self.constant_default(&column, tree).map(initial_default::encode).transpose()?;
         // Writing the rows checks their NULLs against a domain.
-        let fills = (is_computed || column.own_domain().is_some() && column.has_domain_constraints()) && column.initial_default.is_none();
+        let fills = (is_computed
+            || column.own_domain().is_some() && column.has_domain_constraints())
+            && column.initial_default.is_none();
         if self.new.append_only && fills {
             return Err(Error::unsupported(
                 "a column with a value for each row cannot be added to an append-only table: its rows do not change",
@@ -52,7 +62,9 @@ impl AlterTableBinder<'_, '_> {
         }
         let position = self.new.columns.len();
         self.fills |= fills;
-        if fills && self.binder.context.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS {
+        if fills
+            && self.binder.context.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS
+        {
             column.missing_value = Some(column.effective_default().unwrap_or_default().to_owned());
         }
         if column.required && !is_computed {
@@ -64,30 +76,46 @@ impl AlterTableBinder<'_, '_> {
 
     /// A new column's default, if all rows get the same value. Otherwise the rows are written, which also reports any error.
     fn constant_default(&self, column: &ColumnDef, tree: &ColumnTree) -> Option<ArrayRef> {
-        let mut text = column.default.clone().filter(|_| self.binder.context.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES)?;
+        let mut text = column.default.clone().filter(|_| {
+            self.binder.context.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES
+        })?;
         if column.domain.is_some() {
             return None;
         }
         if let Some(declared) = &column.declared {
             // A cast would cut the texts in a row's fields.
-            text = declared.fields.is_empty().then_some(format!("CAST(({text}) AS {})", tree.data_type))?;
+            text = declared
+                .fields
+                .is_empty()
+                .then_some(format!("CAST(({text}) AS {})", tree.data_type))?;
         }
-        let expr = self.binder.standalone(&dml::parse_expr(&text).ok()?, &DFSchema::empty(), Some(column)).ok()?;
-        let value = evaluate_once(&expr, Volatility::Stable).filter(|value| value.logical_null_count() == 0)?;
+        let expr = self
+            .binder
+            .standalone(&dml::parse_expr(&text).ok()?, &DFSchema::empty(), Some(column))
+            .ok()?;
+        let value = evaluate_once(&expr, Volatility::Stable)
+            .filter(|value| value.logical_null_count() == 0)?;
         match column.length {
-            Some(length) => Some(Arc::new(StringArray::from_iter_values([length.fit(value.as_string_opt::<i32>()?.value(0)).ok()?]))),
+            Some(length) => Some(Arc::new(StringArray::from_iter_values([length
+                .fit(value.as_string_opt::<i32>()?.value(0))
+                .ok()?]))),
             None => eddyline_expr::assignment::assign(&value, &column.data_type).ok(),
         }
     }
 
     /// Gives a column a sequence of its own.
     fn number(&mut self, position: usize, numbered: &SequenceColumn) -> Result<()> {
-        let sequence = sequences::of_column(self.binder, &mut self.new, position, numbered, &self.sequences)?;
+        let sequence =
+            sequences::of_column(self.binder, &mut self.new, position, numbered, &self.sequences)?;
         self.sequences.push(sequence);
         Ok(())
     }
 
-    pub(super) fn add_identity(&mut self, position: usize, numbered: &SequenceColumn) -> Result<()> {
+    pub(super) fn add_identity(
+        &mut self,
+        position: usize,
+        numbered: &SequenceColumn,
+    ) -> Result<()> {
         let column = &self.new.columns[position];
         let problem = match column {
             ColumnDef { identity: Some(_), .. } => "is already an identity column",
@@ -101,14 +129,29 @@ impl AlterTableBinder<'_, '_> {
         ))
     }
 
-    pub(super) fn set_identity(&mut self, position: usize, identity: Option<IdentityGeneration>, if_exists: bool) -> Result<()> {
+    pub(super) fn set_identity(
+        &mut self,
+        position: usize,
+        identity: Option<IdentityGeneration>,
+        if_exists: bool,
+    ) -> Result<()> {
         let column = &mut self.new.columns[position];
         if column.identity.is_none() {
-            let message = format!("column \"{}\" of relation \"{}\" is not an identity column", column.name, self.new.name);
-            return if if_exists { Ok(()) } else { Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)) };
+            let message = format!(
+                "column \"{}\" of relation \"{}\" is not an identity column",
+                column.name, self.new.name
+            );
+            return if if_exists {
+                Ok(())
+            } else {
+                Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message))
+            };
         }
         if identity.is_none() {
-            let relations = sequences::of_default(self.binder, column)?.iter().map(|sequence| sequence.id).collect();
+            let relations = sequences::of_default(self.binder, column)?
+                .iter()
+                .map(|sequence| sequence.id)
+                .collect();
             self.steps.push(DdlStep::Drop { relations, cascade: false });
             column.default = None;
         }
@@ -121,25 +164,42 @@ impl AlterTableBinder<'_, '_> {
         if self.new.watermarked_columns().contains(&position) {
             return Err(Error::user(
                 SqlState::DEPENDENT_OBJECTS,
-                format!("column \"{}\" has the table's watermark and cannot be dropped", column.name),
+                format!(
+                    "column \"{}\" has the table's watermark and cannot be dropped",
+                    column.name
+                ),
             ));
         }
         self.check_unread_by_name(position, "dropping")?;
         if self.new.columns.iter().filter(|c| !c.hidden).count() == 1 {
-            return Err(Error::unsupported("the only column of a table cannot be dropped").with_hint("Drop the table."));
+            return Err(Error::unsupported("the only column of a table cannot be dropped")
+                .with_hint("Drop the table."));
         }
         let of = format!("column {} of table {}", column.name, self.new.name);
-        let mentions =
-            |c: &&ColumnDef| c.generated.as_ref().is_some_and(|text| replaced(text, &column.name, None).is_ok_and(|r| r.is_some()));
+        let mentions = |c: &&ColumnDef| {
+            c.generated
+                .as_ref()
+                .is_some_and(|text| replaced(text, &column.name, None).is_ok_and(|r| r.is_some()))
+        };
         let mut details: Vec<String> = Vec::new();
-        details.extend(self.new.columns.iter().find(mentions).map(|c| format!("column {} of table {}", c.name, self.new.name)));
+        details.extend(
+            self.new
+                .columns
+                .iter()
+                .find(mentions)
+                .map(|c| format!("column {} of table {}", c.name, self.new.name)),
+        );
         let readers = self.readers_of(position, self.without(position));
         if !details.is_empty() || !cascade && !readers.is_empty() {
             details.extend(readers.iter().map(|r| format!("{} {}", r.kind.name(), r.name)));
-            let lines: Vec<String> = details.iter().map(|what| format!("{what} depends on {of}")).collect();
-            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, format!("cannot drop {of} because other objects depend on it"))
-                .with_detail(lines.join("\n"))
-                .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
+            let lines: Vec<String> =
+                details.iter().map(|what| format!("{what} depends on {of}")).collect();
+            return Err(Error::user(
+                SqlState::DEPENDENT_OBJECTS,
+                format!("cannot drop {of} because other objects depend on it"),
+            )
+            .with_detail(lines.join("\n"))
+            .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
         }
         self.new.rules.checks.retain(|check| !check.condition.columns.contains(&position));
         self.new.rules.foreign_keys.retain(|key| !key.columns.contains(&position));
@@ -147,8 +207,15 @@ impl AlterTableBinder<'_, '_> {
         if self.new.key.contains(&position) {
             self.drop_primary_key()?;
         }
-        let indexes = self.binder.context.catalog.all_indexes(self.old.id).filter(|(_, of)| of.uses(position));
-        self.drop_relations(&readers.into_iter().chain(indexes.map(|(index, _)| index.clone())).collect::<Vec<_>>())?;
+        let indexes = self
+            .binder
+            .context
+            .catalog
+            .all_indexes(self.old.id)
+            .filter(|(_, of)| of.uses(position));
+        self.drop_relations(
+            &readers.into_iter().chain(indexes.map(|(index, _)| index.clone())).collect::<Vec<_>>(),
+        )?;
         self.new.columns[position].drop_as(position + 1);
         Ok(())
     }
@@ -166,13 +233,25 @@ impl AlterTableBinder<'_, '_> {
         let mut catalog = known.clone();
         catalog.relations.insert(self.new.id, Arc::new(table));
         let context = BindContext { catalog: &catalog, ..self.binder.context };
-        let output = known.jobs.get(&self.new.id.into()).and_then(|job| job.graph.output).map(EdgeFrom::Fragment);
+        let output = known
+            .jobs
+            .get(&self.new.id.into())
+            .and_then(|job| job.graph.output)
+            .map(EdgeFrom::Fragment);
         let runs_over = |reader: &Relation| {
             let Some(job) = known.jobs.get(&reader.id.into()) else { return false };
             let scans = |head: &FragmentHead| matches!(head, FragmentHead::Backfill { upstream, columns, .. } if *upstream == self.new.id && columns.contains(&position));
             // A backfill's edge carries all columns; its head lists those that it uses.
-            let takes_all = |e: &Edge| job.graph.fragments.iter().any(|f| f.id == e.to && matches!(f.head, FragmentHead::Backfill { .. }));
-            job.graph.edges.iter().any(|e| Some(e.from) == output && e.columns.contains(&position) && !takes_all(e))
+            let takes_all = |e: &Edge| {
+                job.graph
+                    .fragments
+                    .iter()
+                    .any(|f| f.id == e.to && matches!(f.head, FragmentHead::Backfill { .. }))
+            };
+            job.graph
+                .edges
+                .iter()
+                .any(|e| Some(e.from) == output && e.columns.contains(&position) && !takes_all(e))
                 || job.graph.fragments.iter().any(|f| scans(&f.head))
         };
         let needs = |reader: &&Arc<Relation>| {
@@ -184,7 +263,10 @@ impl AlterTableBinder<'_, '_> {
                     .as_ref()
                     .and_then(ConnectorSpec::target_table)
                     .is_some_and(|(id, to)| id == self.new.id && to.contains(&position))
-                || (reader.query.is_some() && Binder::new(self.binder.parsed, &context, &[], true).infer(|b| b.view(reader)).is_err())
+                || (reader.query.is_some()
+                    && Binder::new(self.binder.parsed, &context, &[], true)
+                        .infer(|b| b.view(reader))
+                        .is_err())
         };
         known.dependents(self.new.id).filter(|r| r.index.is_none()).filter(needs).cloned().collect()
     }
@@ -193,7 +275,8 @@ impl AlterTableBinder<'_, '_> {
         self.check_unread_by_name(position, "renaming")?;
         self.new.cdc_source().map_or(Ok(()), |source| cdc::check_rename(self.binder, source))?;
         if self.has(new) {
-            let message = format!("column \"{new}\" of relation \"{}\" already exists", self.new.name);
+            let message =
+                format!("column \"{new}\" of relation \"{}\" already exists", self.new.name);
             return Err(Error::user(SqlState::DUPLICATE_COLUMN, message));
         }
         create::check_column_name(new)?;
@@ -213,8 +296,12 @@ impl AlterTableBinder<'_, '_> {
         let readers = self.readers_of(position, self.new.clone());
         let broken = readers.iter().find(|r| r.function.is_some());
         broken.map_or(Ok(()), |f| {
-            let message = format!("cannot rename column {old} of table {}: function {} names it", self.new.name, f.name);
-            Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop the function, and create it with the new name."))
+            let message = format!(
+                "cannot rename column {old} of table {}: function {} names it",
+                self.new.name, f.name
+            );
+            Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+                .with_hint("Drop the function, and create it with the new name."))
         })
     }
 
@@ -225,14 +312,20 @@ impl AlterTableBinder<'_, '_> {
             (None, Some(_)) => "an identity column",
             (None, None) => return Ok(()),
         };
-        let message = format!("column \"{}\" of relation \"{}\" is {what}", column.name, self.new.name);
+        let message =
+            format!("column \"{}\" of relation \"{}\" is {what}", column.name, self.new.name);
         Err(Error::user(SqlState::SYNTAX_ERROR, message))
     }
 
-    pub(super) fn set_default(&mut self, position: usize, default: Option<&ast::Expr>) -> Result<()> {
+    pub(super) fn set_default(
+        &mut self,
+        position: usize,
+        default: Option<&ast::Expr>,
+    ) -> Result<()> {
         self.check_plain(&self.new.columns[position])?;
-        self.new.columns[position].default =
-            default.map(|default| dml::default_text(self.binder, default, &self.new.columns[position])).transpose()?;
+        self.new.columns[position].default = default
+            .map(|default| dml::default_text(self.binder, default, &self.new.columns[position]))
+            .transpose()?;
         Ok(())
     }
 
@@ -247,42 +340,94 @@ impl AlterTableBinder<'_, '_> {
     pub(super) fn allow_null(&mut self, position: usize) -> Result<()> {
         let column = &self.new.columns[position];
         if self.new.key.contains(&position) {
-            return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("column \"{}\" is in a primary key", column.name)));
+            return Err(Error::user(
+                SqlState::INVALID_TABLE_DEFINITION,
+                format!("column \"{}\" is in a primary key", column.name),
+            ));
         }
         if column.identity.is_some() {
             self.check_plain(column)?;
         }
-        if !column.nullable && self.binder.context.catalog.dependents(self.new.id).any(|r| r.has_job() && r.index.is_none()) {
-            let message = format!("what reads table \"{}\" relies on column \"{}\" having no NULL", self.new.name, column.name);
-            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
-                .with_hint("Drop the materialized views and sinks that read it first, and create them again."));
+        if !column.nullable
+            && self
+                .binder
+                .context
+                .catalog
+                .dependents(self.new.id)
+                .any(|r| r.has_job() && r.index.is_none())
+        {
+            let message = format!(
+                "what reads table \"{}\" relies on column \"{}\" having no NULL",
+                self.new.name, column.name
+            );
+            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint(
+                "Drop the materialized views and sinks that read it first, and create them again.",
+            ));
         }
         let column = &mut self.new.columns[position];
         (column.nullable, column.required) = (true, false);
         Ok(())
     }
 
-    pub(super) fn set_type(&mut self, position: usize, data_type: &ast::DataType, using: Option<&ast::Expr>) -> Result<()> {
+    pub(super) fn set_type(
+        &mut self,
+        position: usize,
+        data_type: &ast::DataType,
+        using: Option<&ast::Expr>,
+    ) -> Result<()> {
         let old = self.new.columns[position].clone();
         let mut new = self.binder.declared_type("", data_type)?;
         // Earlier releases had one type for both, and so allowed this under a view.
-        let is_json = [&old, &new].iter().all(|column| eddyline_types::sql_types::is_json(&column.data_type)) && using.is_none();
-        let may_rebuild =
-            self.new.cdc_source().is_some() || self.binder.context.settings.get("allow_state_loss").is_some_and(|setting| setting == "on");
+        let is_json =
+            [&old, &new].iter().all(|column| eddyline_types::sql_types::is_json(&column.data_type))
+                && using.is_none();
+        let may_rebuild = self.new.cdc_source().is_some()
+            || self
+                .binder
+                .context
+                .settings
+                .get("allow_state_loss")
+                .is_some_and(|setting| setting == "on");
         // Where a rewrite may be refused, `numeric` and `json` stay in the storage of earlier releases.
-        let is_pinned = || self.new.append_only || self.new.spec.is_some() || !self.readers_of(position, self.without(position)).is_empty();
-        let is_newer = new.data_type != old.data_type && eddyline_types::sql_types::legacy_storage(&new.data_type) == old.data_type;
-        if is_newer && using.is_none() && new.numeric_modifier().is_none() && !may_rebuild && is_pinned() {
-            new = ColumnDef { scalar_type: Some(new.sql_type().element().clone()), data_type: old.data_type.clone(), ..new };
+        let is_pinned = || {
+            self.new.append_only
+                || self.new.spec.is_some()
+                || !self.readers_of(position, self.without(position)).is_empty()
+        };
+        let is_newer = new.data_type != old.data_type
+            && eddyline_types::sql_types::legacy_storage(&new.data_type) == old.data_type;
+        if is_newer
+            && using.is_none()
+            && new.numeric_modifier().is_none()
+            && !may_rebuild
+            && is_pinned()
+        {
+            new = ColumnDef {
+                scalar_type: Some(new.sql_type().element().clone()),
+                data_type: old.data_type.clone(),
+                ..new
+            };
         }
-        let keeps_fields = new.interval_fields().is_none_or(|fields| old.interval_fields() == Some(fields));
-        let keeps_numbers = new.numeric_modifier().is_none_or(|modifier| old.numeric_modifier() == Some(modifier));
+        let keeps_fields =
+            new.interval_fields().is_none_or(|fields| old.interval_fields() == Some(fields));
+        let keeps_numbers =
+            new.numeric_modifier().is_none_or(|modifier| old.numeric_modifier() == Some(modifier));
         let keeps_domain = !new.has_domain_constraints() || new.domain == old.domain;
-        let ColumnDef { length, declared, domain, scalar_type, data_type: stored, has_canonical_keys, .. } = new;
+        let ColumnDef {
+            length,
+            declared,
+            domain,
+            scalar_type,
+            data_type: stored,
+            has_canonical_keys,
+            ..
+        } = new;
         let fits = match (old.length, length) {
             (old, None) => old.is_none_or(|old| !old.blanks_ignored),
             (None, Some(_)) => false,
-            (Some(old), Some(new)) => old.chars <= new.chars && old.blanks_ignored == new.blanks_ignored,
+            (Some(old), Some(new)) => {
+                old.chars <= new.chars && old.blanks_ignored == new.blanks_ignored
+            }
         };
         let keeps_values = stored == old.data_type
             && fits
@@ -292,30 +437,54 @@ impl AlterTableBinder<'_, '_> {
             && (declared.is_none() || declared == old.declared)
             && using.is_none();
         // Stored keys change their form only in a rewrite.
-        let has_canonical_keys = if keeps_values { old.has_canonical_keys } else { has_canonical_keys };
-        self.new.columns[position] =
-            ColumnDef { length, has_canonical_keys, domain, declared, scalar_type, data_type: stored, ..old.clone() };
+        let has_canonical_keys =
+            if keeps_values { old.has_canonical_keys } else { has_canonical_keys };
+        self.new.columns[position] = ColumnDef {
+            length,
+            has_canonical_keys,
+            domain,
+            declared,
+            scalar_type,
+            data_type: stored,
+            ..old.clone()
+        };
         if keeps_values {
             return Ok(());
         }
-        if let Some(reader) = self.readers_of(position, self.without(position)).first().filter(|_| !may_rebuild && !is_json) {
-            let detail = format!("{} {} depends on column \"{}\"", reader.kind.name(), reader.name, old.name);
+        if let Some(reader) = self
+            .readers_of(position, self.without(position))
+            .first()
+            .filter(|_| !may_rebuild && !is_json)
+        {
+            let detail = format!(
+                "{} {} depends on column \"{}\"",
+                reader.kind.name(),
+                reader.name,
+                old.name
+            );
             return Err(Error::unsupported("cannot alter type of a column used by a view or rule")
                 .with_detail(detail)
                 .with_hint("With allow_state_loss, the views that read it are rebuilt."));
         }
         let (column, catalog) = (&self.new.columns[position], self.binder.context.catalog);
-        dml::stored_default(self.binder, column).map_err(|error| error.context(format_args!("default for column \"{}\"", old.name)))?;
+        dml::stored_default(self.binder, column)
+            .map_err(|error| error.context(format_args!("default for column \"{}\"", old.name)))?;
         if self.new.key.contains(&position) && !create::is_key_type(&column.data_type) {
-            return Err(Error::unsupported(format!("column \"{}\" has a type that cannot be in a key", old.name)));
+            return Err(Error::unsupported(format!(
+                "column \"{}\" has a type that cannot be in a key",
+                old.name
+            )));
         }
-        for (child, key) in
-            catalog.referencing(self.old.id).filter(|(child, key)| child.id != self.old.id && key.parent_columns.contains(&position))
-        {
+        for (child, key) in catalog.referencing(self.old.id).filter(|(child, key)| {
+            child.id != self.old.id && key.parent_columns.contains(&position)
+        }) {
             constraints::check_types(child, key, &self.new)?;
             self.steps.extend([
                 DdlStep::Lock(child.id),
-                DdlStep::Validate { table: child.id, rule: ValidationRule::Constraint(key.name.clone()) },
+                DdlStep::Validate {
+                    table: child.id,
+                    rule: ValidationRule::Constraint(key.name.clone()),
+                },
             ]);
         }
         self.conversions.insert(position, using.cloned());
@@ -346,8 +515,11 @@ fn replaced(text: &str, old: &str, new: Option<&str>) -> Result<Option<String>> 
             {
                 self.found = true;
                 if let Some(new) = self.new {
-                    *ident =
-                        if eddyline_types::identifier::quote_ident(new) == new { Ident::new(new) } else { Ident::with_quote('"', new) };
+                    *ident = if eddyline_types::identifier::quote_ident(new) == new {
+                        Ident::new(new)
+                    } else {
+                        Ident::with_quote('"', new)
+                    };
                 }
             }
             ControlFlow::Continue(())
@@ -365,7 +537,10 @@ mod tests {
 
     #[test]
     fn expressions_follow_the_names_of_their_columns() {
-        assert_eq!(replaced("a + f(\"A\", b)", "a", Some("x y")).unwrap().as_deref(), Some("\"x y\" + f(\"A\", b)"));
+        assert_eq!(
+            replaced("a + f(\"A\", b)", "a", Some("x y")).unwrap().as_deref(),
+            Some("\"x y\" + f(\"A\", b)")
+        );
         assert_eq!(replaced("lower(b) || 'a'", "a", Some("c")).unwrap(), None);
     }
 }

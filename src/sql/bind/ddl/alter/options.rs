@@ -23,26 +23,38 @@ pub(crate) fn bind_options(
     changes: &OptionChanges,
     configure: impl FnOnce(&OptionChanges) -> Result<BoundStatement>,
 ) -> Result<BoundStatement> {
-    let (own, others): (OptionChanges, OptionChanges) = changes.clone().into_iter().partition(|(name, _)| time::is_time_option(name));
+    let (own, others): (OptionChanges, OptionChanges) =
+        changes.clone().into_iter().partition(|(name, _)| time::is_time_option(name));
     if own.is_empty() || kind == RelationKind::Sink {
         return configure(changes);
     }
     let old = binder.relation(name)?;
     binder.check_owner(&PrivilegeObject::Relation(old.id))?;
     if old.kind != kind {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", old.name, kind.name())));
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a {}", old.name, kind.name()),
+        ));
     }
     let is_table = kind == RelationKind::Table;
     if !is_table && binder.context.catalog.codec < EVENT_TIME_CODEC {
-        return Err(Error::unsupported("the watermark options of a source cannot be changed until all nodes are upgraded"));
+        return Err(Error::unsupported(
+            "the watermark options of a source cannot be changed until all nodes are upgraded",
+        ));
     }
     let mut new = Relation::clone(&old);
     time::alter_options(binder, &mut new, &own)?;
     super::append_statement(binder, &mut new);
     let graph = is_table.then(|| plan_table(binder, &new).map(Box::new)).transpose()?;
-    let mut steps = vec![DdlStep::Change(CatalogChange::AlterTable { relation: Box::new(new), graph, from: old.columns.clone() })];
+    let mut steps = vec![DdlStep::Change(CatalogChange::AlterTable {
+        relation: Box::new(new),
+        graph,
+        from: old.columns.clone(),
+    })];
     if !others.is_empty() {
-        let BoundStatement::Ddl(connector) = configure(&others)? else { return Err(Error::internal("a change of options is no DDL")) };
+        let BoundStatement::Ddl(connector) = configure(&others)? else {
+            return Err(Error::internal("a change of options is no DDL"));
+        };
         steps.extend(connector.steps);
     }
     Ok(DdlStatement::new(if is_table { super::TAG } else { "ALTER SOURCE" }, steps).into())

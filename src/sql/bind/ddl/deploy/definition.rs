@@ -48,34 +48,56 @@ pub struct ObjectDefinition {
 }
 
 pub(super) fn option_name(name: &str) -> String {
-    let is_word =
-        |part: &str| part.starts_with(|c: char| c.is_ascii_lowercase()) && part.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let is_word = |part: &str| {
+        part.starts_with(|c: char| c.is_ascii_lowercase())
+            && part.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    };
     if name.split('.').all(is_word) { name.to_owned() } else { literal(name) }
 }
 
 pub(super) fn option_value(value: &str) -> String {
-    secret_name(value).map_or_else(|| literal(value), |secret| format!("SECRET {}", quote_ident(secret)))
+    secret_name(value)
+        .map_or_else(|| literal(value), |secret| format!("SECRET {}", quote_ident(secret)))
 }
 
 fn list(prefix: &str, items: Vec<String>) -> String {
-    if items.is_empty() { String::new() } else { format!("{prefix} (\n    {}\n)", items.join(",\n    ")) }
+    if items.is_empty() {
+        String::new()
+    } else {
+        format!("{prefix} (\n    {}\n)", items.join(",\n    "))
+    }
 }
 
 impl ObjectDefinition {
     /// CREATE SECRET.
     pub fn secret(name: &str, value: String) -> Self {
-        ObjectDefinition { kind: "secret", name: quote_ident(name).into(), body: value, ..Self::default() }
+        ObjectDefinition {
+            kind: "secret",
+            name: quote_ident(name).into(),
+            body: value,
+            ..Self::default()
+        }
     }
 
     /// CREATE CONNECTION.
     pub fn connection(name: &str, options: &BTreeMap<String, String>) -> Self {
-        ObjectDefinition { kind: "connection", name: quote_ident(name).into(), options: options.clone(), ..Self::default() }
+        ObjectDefinition {
+            kind: "connection",
+            name: quote_ident(name).into(),
+            options: options.clone(),
+            ..Self::default()
+        }
     }
 
     /// Only its kind and name.
     pub fn named(relation: &Arc<Relation>) -> Self {
         let name = match &relation.function {
-            Some(of) => format!("{}.{}{}", quote_ident(&relation.schema_name), quote_ident(&of.name), &relation.name[of.name.len()..]),
+            Some(of) => format!(
+                "{}.{}{}",
+                quote_ident(&relation.schema_name),
+                quote_ident(&of.name),
+                &relation.name[of.name.len()..]
+            ),
             None => relation.qualified_name(),
         };
         ObjectDefinition {
@@ -92,7 +114,11 @@ impl ObjectDefinition {
     }
 
     /// The statement that starts with `verb`. `value` prints the value of an option, or with an empty name that of a secret.
-    pub(super) fn statement_with(&self, verb: &str, value: &mut dyn FnMut(&str, &str) -> String) -> String {
+    pub(super) fn statement_with(
+        &self,
+        verb: &str,
+        value: &mut dyn FnMut(&str, &str) -> String,
+    ) -> String {
         match self.kind {
             "secret" => return format!("{verb} {} AS {}", self.reference(), value("", &self.body)),
             "index" | "function" => return format!("{verb} {}", self.body),
@@ -100,10 +126,24 @@ impl ObjectDefinition {
         }
         let validated = self.constraints.iter().filter(|(_, text)| !text.ends_with(NOT_VALID));
         let constraints = validated.map(|(name, text)| format!("CONSTRAINT {name} {text}"));
-        let items = self.columns.iter().map(ColumnClause::to_string).chain(constraints).chain(self.watermark.clone());
-        let [options, encode_options] = [(" WITH", &self.options), ("", &self.encode_options)].map(|(prefix, options)| {
-            list(prefix, options.iter().map(|(name, text)| format!("{} = {}", option_name(name), value(name, text))).collect())
-        });
+        let items = self
+            .columns
+            .iter()
+            .map(ColumnClause::to_string)
+            .chain(constraints)
+            .chain(self.watermark.clone());
+        let [options, encode_options] =
+            [(" WITH", &self.options), ("", &self.encode_options)].map(|(prefix, options)| {
+                list(
+                    prefix,
+                    options
+                        .iter()
+                        .map(|(name, text)| {
+                            format!("{} = {}", option_name(name), value(name, text))
+                        })
+                        .collect(),
+                )
+            });
         format!(
             "{verb} {}{}{}{options}{}{encode_options}",
             self.reference(),
@@ -130,7 +170,9 @@ impl DefinitionReader<'_> {
     /// Whether a relation has a statement of its own.
     fn is_standalone(&self, relation: &Relation) -> bool {
         let owner = relation.sequence.as_ref().and_then(|sequence| sequence.owner.as_ref());
-        let column = owner.and_then(|(table, name)| self.catalog.relations.get(table)?.columns.iter().find(|column| column.name == *name));
+        let column = owner.and_then(|(table, name)| {
+            self.catalog.relations.get(table)?.columns.iter().find(|column| column.name == *name)
+        });
         !relation.is_temporary()
             && !relation.is_retired()
             && relation.schema_name != eddyline_protocol::catalog::REQUESTS_SCHEMA
@@ -141,17 +183,41 @@ impl DefinitionReader<'_> {
     /// The relations with a statement, each after those that it needs. The order depends only on their names.
     pub fn relations(&self) -> Vec<Arc<Relation>> {
         use RelationKind as K;
-        let kinds =
-            [K::Type, K::Sequence, K::Function, K::Source, K::Table, K::Index, K::View, K::MaterializedView, K::Subscription, K::Sink];
-        let mut open: Vec<_> = self.catalog.relations.values().filter(|relation| self.is_standalone(relation)).collect();
-        open.sort_by_key(|relation| (kinds.iter().position(|kind| *kind == relation.kind), &relation.schema_name, &relation.name));
+        let kinds = [
+            K::Type,
+            K::Sequence,
+            K::Function,
+            K::Source,
+            K::Table,
+            K::Index,
+            K::View,
+            K::MaterializedView,
+            K::Subscription,
+            K::Sink,
+        ];
+        let mut open: Vec<_> = self
+            .catalog
+            .relations
+            .values()
+            .filter(|relation| self.is_standalone(relation))
+            .collect();
+        open.sort_by_key(|relation| {
+            (
+                kinds.iter().position(|kind| *kind == relation.kind),
+                &relation.schema_name,
+                &relation.name,
+            )
+        });
         let mut waiting: BTreeSet<ObjectId> = open.iter().map(|relation| relation.id).collect();
         let mut ordered = Vec::new();
         while !open.is_empty() {
             let is_ready = |relation: &&Arc<Relation>| {
                 let is_waiting = |id: &ObjectId| *id != relation.id && waiting.contains(id);
                 !relation.depends_on.iter().any(is_waiting)
-                    && !relation.columns.iter().any(|column| column.user_types().iter().any(is_waiting))
+                    && !relation
+                        .columns
+                        .iter()
+                        .any(|column| column.user_types().iter().any(is_waiting))
             };
             let next = open.remove(open.iter().position(is_ready).unwrap_or(0));
             waiting.remove(&next.id);
@@ -161,7 +227,10 @@ impl DefinitionReader<'_> {
     }
 
     pub(super) fn get(&self, id: ObjectId) -> Result<&Arc<Relation>> {
-        self.catalog.relations.get(&id).ok_or_else(|| Error::internal(format!("relation {id} is missing")))
+        self.catalog
+            .relations
+            .get(&id)
+            .ok_or_else(|| Error::internal(format!("relation {id} is missing")))
     }
 
     /// A query or an expression for the default search path, without a comment at its end.
@@ -172,45 +241,77 @@ impl DefinitionReader<'_> {
 
     /// A relation's definition with today's names.
     pub fn definition(&self, relation: &Arc<Relation>) -> Result<ObjectDefinition> {
-        self.as_written(&with_current_names(relation, self.catalog, self.database).map_or_else(|| relation.clone(), Arc::new))
+        self.as_written(
+            &with_current_names(relation, self.catalog, self.database)
+                .map_or_else(|| relation.clone(), Arc::new),
+        )
     }
 
     /// A relation's definition with its query as it was written.
     pub(super) fn as_written(&self, relation: &Arc<Relation>) -> Result<ObjectDefinition> {
         let mut object = ObjectDefinition::named(relation);
         let inputs = relation.depends_on.iter().filter_map(|id| self.catalog.relations.get(id));
-        object.inputs = inputs.filter(|input| input.index.is_none()).map(|input| input.qualified_name()).collect();
+        object.inputs = inputs
+            .filter(|input| input.index.is_none())
+            .map(|input| input.qualified_name())
+            .collect();
         object.query = relation.query.as_ref().map(|text| self.qualified(text, relation));
         if let Some(index) = &relation.index {
             let table = self.get(index.table)?;
-            object.body = self.qualified(index.definition(&relation.name, table).trim_start_matches("CREATE "), table);
+            object.body = self.qualified(
+                index.definition(&relation.name, table).trim_start_matches("CREATE "),
+                table,
+            );
         } else if let Some(sequence) = &relation.sequence {
-            object.body =
-                format!(" AS {} {}", eddyline_types::sql_types::short_name(&sequence.data_type), sequences::options_clause(sequence));
+            object.body = format!(
+                " AS {} {}",
+                eddyline_types::sql_types::short_name(&sequence.data_type),
+                sequences::options_clause(sequence)
+            );
             if let Some((table, column)) = &sequence.owner {
-                object.owned_by = Some(format!("{}.{}", self.get(*table)?.qualified_name(), quote_ident(column)));
+                object.owned_by =
+                    Some(format!("{}.{}", self.get(*table)?.qualified_name(), quote_ident(column)));
             }
         } else if let Some(subscription) = &relation.subscription {
             let seconds = subscription.retention_ms as f64 / 1000.0;
-            object.body = format!(" FROM {} WITH (retention = '{seconds} seconds')", self.get(subscription.of)?.qualified_name());
+            object.body = format!(
+                " FROM {} WITH (retention = '{seconds} seconds')",
+                self.get(subscription.of)?.qualified_name()
+            );
         } else if let Some((domain, base)) = relation.as_domain() {
-            object.body = format!(" AS {}{}", self.type_name(&base)?, if domain.is_required { " NOT NULL" } else { "" });
+            object.body = format!(
+                " AS {}{}",
+                self.type_name(&base)?,
+                if domain.is_required { " NOT NULL" } else { "" }
+            );
             object.body.extend(domain.default.iter().map(|default| format!(" DEFAULT {default}")));
             for check in &domain.checks {
-                object.body +=
-                    &format!("\n    CONSTRAINT {} CHECK ({})", quote_ident(&check.name), self.qualified(&check.condition.sql, relation));
+                object.body += &format!(
+                    "\n    CONSTRAINT {} CHECK ({})",
+                    quote_ident(&check.name),
+                    self.qualified(&check.condition.sql, relation)
+                );
             }
-        } else if let Some(declared) =
-            relation.columns.first().and_then(|of| of.declared.as_ref()).filter(|_| relation.kind == RelationKind::Type)
+        } else if let Some(declared) = relation
+            .columns
+            .first()
+            .and_then(|of| of.declared.as_ref())
+            .filter(|_| relation.kind == RelationKind::Type)
         {
-            let fields = declared.fields.iter().map(|field| Ok(format!("{} {}", quote_ident(&field.name), self.type_name(field)?)));
+            let fields = declared.fields.iter().map(|field| {
+                Ok(format!("{} {}", quote_ident(&field.name), self.type_name(field)?))
+            });
             object.body = match &declared.labels {
-                Some(labels) => format!(" AS ENUM ({})", labels.iter().map(|label| literal(label)).collect::<Vec<_>>().join(", ")),
+                Some(labels) => format!(
+                    " AS ENUM ({})",
+                    labels.iter().map(|label| literal(label)).collect::<Vec<_>>().join(", ")
+                ),
                 None => format!(" AS ({})", fields.collect::<Result<Vec<_>>>()?.join(", ")),
             };
         } else {
-            self.read_text(relation, &mut object)
-                .map_err(|error| error.context(format!("the definition of {}", object.name)).without_position())?;
+            self.read_text(relation, &mut object).map_err(|error| {
+                error.context(format!("the definition of {}", object.name)).without_position()
+            })?;
         }
         Ok(object)
     }
@@ -224,20 +325,41 @@ impl DefinitionReader<'_> {
         let zone = create.tree.zone_option().map(|zone| ("timezone".to_owned(), zone.to_owned()));
         match &create.tree {
             StatementTree::CreateView(view) => {
-                let names: Vec<_> = view.columns.iter().map(|column| quote_ident(&column.name).into_owned()).collect();
+                let names: Vec<_> = view
+                    .columns
+                    .iter()
+                    .map(|column| quote_ident(&column.name).into_owned())
+                    .collect();
                 let options = BTreeMap::from_iter(view.options.clone().into_iter().chain(zone));
-                let options = options.iter().map(|(name, value)| format!("{} = {}", option_name(name), literal(value))).collect();
-                object.body =
-                    format!("{}{} AS\n{}{emit}", list("", names), list(" WITH", options), self.qualified(&view.query_text, relation));
+                let options = options
+                    .iter()
+                    .map(|(name, value)| format!("{} = {}", option_name(name), literal(value)))
+                    .collect();
+                object.body = format!(
+                    "{}{} AS\n{}{emit}",
+                    list("", names),
+                    list(" WITH", options),
+                    self.qualified(&view.query_text, relation)
+                );
             }
             StatementTree::Create(tree) => {
-                object.options = tree.options.clone().into_iter().chain(tree.time_options.clone()).chain(zone).collect();
+                object.options = tree
+                    .options
+                    .clone()
+                    .into_iter()
+                    .chain(tree.time_options.clone())
+                    .chain(zone)
+                    .collect();
                 for statement in &statements {
                     if let StatementTree::Object(alter) = &statement.tree
                         && let ObjectTree::Configure { changes, .. } = alter.as_ref()
                     {
                         object.options.retain(|name, _| !changes.contains_key(name));
-                        object.options.extend(changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
+                        object.options.extend(
+                            changes
+                                .iter()
+                                .filter_map(|(name, value)| Some((name.clone(), value.clone()?))),
+                        );
                     }
                 }
                 read_connector(relation, tree, object);
@@ -247,22 +369,40 @@ impl DefinitionReader<'_> {
                 }
             }
             StatementTree::Object(tree) => {
-                let (ObjectTree::CreateFunction(tree), Some(function)) = (tree.as_ref(), &relation.function) else {
+                let (ObjectTree::CreateFunction(tree), Some(function)) =
+                    (tree.as_ref(), &relation.function)
+                else {
                     return Err(unexpected());
                 };
                 let kind = if tree.is_aggregate { "AGGREGATE" } else { "FUNCTION" };
-                object.body = format!("{kind} {}.{}{}", quote_ident(&relation.schema_name), quote_ident(&function.name), after(&tree.name));
+                object.body = format!(
+                    "{kind} {}.{}{}",
+                    quote_ident(&relation.schema_name),
+                    quote_ident(&function.name),
+                    after(&tree.name)
+                );
             }
             StatementTree::Sql(statement) => {
-                let (Statement::CreateFunction(tree), Some(function)) = (statement.as_ref(), &relation.function) else {
+                let (Statement::CreateFunction(tree), Some(function)) =
+                    (statement.as_ref(), &relation.function)
+                else {
                     return Err(unexpected());
                 };
                 let rest = after(&tree.name).replacen(
                     &function.body,
-                    &qualify::qualified(&function.body, self.catalog, Some(relation), &[DEFAULT_SCHEMA.to_owned()]),
+                    &qualify::qualified(
+                        &function.body,
+                        self.catalog,
+                        Some(relation),
+                        &[DEFAULT_SCHEMA.to_owned()],
+                    ),
                     1,
                 );
-                object.body = format!("FUNCTION {}.{}{rest}", quote_ident(&relation.schema_name), quote_ident(&function.name));
+                object.body = format!(
+                    "FUNCTION {}.{}{rest}",
+                    quote_ident(&relation.schema_name),
+                    quote_ident(&function.name)
+                );
             }
             _ => return Err(unexpected()),
         }
@@ -276,8 +416,15 @@ impl DefinitionReader<'_> {
             body = format!(" INTO {} ({})", table.qualified_name(), table.column_list(&columns));
         }
         Ok(match (&tree.from, &tree.query) {
-            (Some(from), _) => body + self.qualified(&format!("SELECT * FROM {from}"), sink).trim_start_matches("SELECT *"),
-            (_, query) => format!("{body} AS\n{}", self.qualified(query.as_ref().map_or("", |(_, text)| text), sink)),
+            (Some(from), _) => {
+                body + self
+                    .qualified(&format!("SELECT * FROM {from}"), sink)
+                    .trim_start_matches("SELECT *")
+            }
+            (_, query) => format!(
+                "{body} AS\n{}",
+                self.qualified(query.as_ref().map_or("", |(_, text)| text), sink)
+            ),
         })
     }
 }
@@ -285,12 +432,17 @@ impl DefinitionReader<'_> {
 /// The stored text says which options are the relation's own, and the connector has their values.
 fn read_connector(relation: &Relation, tree: &CreateTree, object: &mut ObjectDefinition) {
     let Some(spec) = &relation.spec else {
-        return object.options.retain(|name, _| name == "timezone" || crate::bind::ddl::time::is_time_option(name));
+        return object
+            .options
+            .retain(|name, _| name == "timezone" || crate::bind::ddl::time::is_time_option(name));
     };
     for (name, value) in &mut object.options {
         spec.options.get(name).into_iter().for_each(|stored| value.clone_from(stored));
     }
-    for (keyword, value) in [("FORMAT", &tree.format), ("ENCODE", &tree.encode)].into_iter().filter(|(_, value)| !value.is_empty()) {
+    for (keyword, value) in [("FORMAT", &tree.format), ("ENCODE", &tree.encode)]
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+    {
         object.format += &format!(" {keyword} {}", value.to_uppercase());
     }
     object.encode_options.clone_from(&spec.encode_options);

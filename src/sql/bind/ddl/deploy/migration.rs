@@ -13,8 +13,20 @@ use sqlparser::tokenizer::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-const MODIFIERS: [&str; 12] =
-    ["history", "tumble", "hop", "session", "system_time", "asof", "left", "desc", "first", "ties", "all", "distinct"];
+const MODIFIERS: [&str; 12] = [
+    "history",
+    "tumble",
+    "hop",
+    "session",
+    "system_time",
+    "asof",
+    "left",
+    "desc",
+    "first",
+    "ties",
+    "all",
+    "distinct",
+];
 
 /// When a step runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,8 +64,15 @@ fn is_lossless(from: &str, to: &str) -> bool {
     scale(from).zip(scale(to)).is_some_and(|(from, to)| from <= to)
         || to.starts_with("CHARACTER VARYING")
         || to.starts_with("JSON") && from.starts_with("JSON")
-        || to.contains("(6)") && to.starts_with("TIME") && SqlType::named(from) == SqlType::named(to)
-        || matches!((from, to), (_, "TEXT") | ("INT2" | "INT4" | "FLOAT4", "FLOAT8") | ("DATE" | "TIMESTAMP", "TIMESTAMP" | "TIMESTAMPTZ"))
+        || to.contains("(6)")
+            && to.starts_with("TIME")
+            && SqlType::named(from) == SqlType::named(to)
+        || matches!(
+            (from, to),
+            (_, "TEXT")
+                | ("INT2" | "INT4" | "FLOAT4", "FLOAT8")
+                | ("DATE" | "TIMESTAMP", "TIMESTAMP" | "TIMESTAMPTZ")
+        )
 }
 
 type OptionMap = BTreeMap<String, String>;
@@ -64,7 +83,12 @@ type IsAlterable = fn(&ConnectorSpec, &OptionMap) -> bool;
 impl ObjectDefinition {
     fn alter(&self, phase: MigrationPhase, clause: &str) -> MigrationStep {
         let action = if phase == MigrationPhase::Prune { "drop" } else { "alter" };
-        MigrationStep { phase, action, loses: None, sql: format!("ALTER {} {clause}", self.reference()) }
+        MigrationStep {
+            phase,
+            action,
+            loses: None,
+            sql: format!("ALTER {} {clause}", self.reference()),
+        }
     }
 
     fn refuse(&self, what: &str) -> Error {
@@ -74,15 +98,29 @@ impl ObjectDefinition {
 
     /// The steps that create it.
     pub fn creation(&self) -> Vec<MigrationStep> {
-        let unvalidated = self.constraints.clone().into_iter().filter(|(_, text)| text.ends_with(NOT_VALID)).collect();
+        let unvalidated = self
+            .constraints
+            .clone()
+            .into_iter()
+            .filter(|(_, text)| text.ends_with(NOT_VALID))
+            .collect();
         let checks = self.constraint_changes(&BTreeMap::new(), &unvalidated, MigrationPhase::Link);
-        [vec![step("create", self.statement("CREATE"))], checks, self.links(&ObjectDefinition::default())].concat()
+        [
+            vec![step("create", self.statement("CREATE"))],
+            checks,
+            self.links(&ObjectDefinition::default()),
+        ]
+        .concat()
     }
 
     fn links(&self, old: &ObjectDefinition) -> Vec<MigrationStep> {
-        let mut steps = self.constraint_changes(&old.foreign_keys, &self.foreign_keys, MigrationPhase::Link);
+        let mut steps =
+            self.constraint_changes(&old.foreign_keys, &self.foreign_keys, MigrationPhase::Link);
         if self.owned_by != old.owned_by {
-            steps.push(self.alter(MigrationPhase::Link, &format!("OWNED BY {}", self.owned_by.as_deref().unwrap_or("NONE"))));
+            steps.push(self.alter(
+                MigrationPhase::Link,
+                &format!("OWNED BY {}", self.owned_by.as_deref().unwrap_or("NONE")),
+            ));
         }
         steps
     }
@@ -90,9 +128,13 @@ impl ObjectDefinition {
     /// Takes from the old definition the credentials whose variables are not set, and whether it is paused.
     pub fn completed_by(&self, old: &ObjectDefinition) -> ObjectDefinition {
         let mut new = self.clone();
-        for (options, stored) in [(&mut new.options, &old.options), (&mut new.encode_options, &old.encode_options)] {
+        for (options, stored) in
+            [(&mut new.options, &old.options), (&mut new.encode_options, &old.encode_options)]
+        {
             for (name, value) in stored {
-                if options.get(name).map_or(name == "paused", |given| given.starts_with(UNSET) && is_credential(name, value)) {
+                if options.get(name).map_or(name == "paused", |given| {
+                    given.starts_with(UNSET) && is_credential(name, value)
+                }) {
                     options.insert(name.clone(), value.clone());
                 }
             }
@@ -109,46 +151,84 @@ impl ObjectDefinition {
     }
 
     /// The steps that turn `old` into this.
-    pub fn migration(&self, old: &ObjectDefinition, is_alterable: IsAlterable) -> Result<Vec<MigrationStep>> {
+    pub fn migration(
+        &self,
+        old: &ObjectDefinition,
+        is_alterable: IsAlterable,
+    ) -> Result<Vec<MigrationStep>> {
         let has_same_body = is_same_sql(&self.body, &old.body);
         let has_same_clauses = has_same_body
-            && is_same_sql(self.watermark.as_deref().unwrap_or_default(), old.watermark.as_deref().unwrap_or_default())
+            && is_same_sql(
+                self.watermark.as_deref().unwrap_or_default(),
+                old.watermark.as_deref().unwrap_or_default(),
+            )
             && (&self.format, &self.encode_options) == (&old.format, &old.encode_options);
         let is_captured = self.relation.as_ref().is_some_and(|relation| relation.is_cdc());
         let replacement = || vec![step("replace", self.statement("CREATE OR REPLACE"))];
         let steps = match self.kind {
-            "secret" => Vec::from_iter((self.body != old.body).then(|| step("alter", self.statement("ALTER")))),
-            "table" if !has_same_clauses => return Err(self.refuse("the watermark, format, source, INCLUDE, APPEND ONLY or ON CONFLICT")),
+            "secret" => Vec::from_iter(
+                (self.body != old.body).then(|| step("alter", self.statement("ALTER"))),
+            ),
+            "table" if !has_same_clauses => {
+                return Err(self
+                    .refuse("the watermark, format, source, INCLUDE, APPEND ONLY or ON CONFLICT"));
+            }
             "table" => {
-                let constraints = self.constraint_changes(&old.constraints, &self.constraints, MigrationPhase::Define);
-                let mut steps = [self.column_changes(old)?, constraints, self.option_changes(old, is_alterable)?].concat();
+                let constraints = self.constraint_changes(
+                    &old.constraints,
+                    &self.constraints,
+                    MigrationPhase::Define,
+                );
+                let mut steps = [
+                    self.column_changes(old)?,
+                    constraints,
+                    self.option_changes(old, is_alterable)?,
+                ]
+                .concat();
                 if !self.distribution.is_empty() && self.distribution != old.distribution {
-                    steps.push(self.alter(MigrationPhase::Define, &format!("SET{}", self.distribution)));
+                    steps.push(
+                        self.alter(MigrationPhase::Define, &format!("SET{}", self.distribution)),
+                    );
                 }
                 // A column takes its constraints with it, and a key forbids NULL.
                 steps.sort_by_key(|step| {
-                    step.sql.contains(" DROP COLUMN ") && step.phase == MigrationPhase::Prune || step.sql.ends_with(" DROP NOT NULL")
+                    step.sql.contains(" DROP COLUMN ") && step.phase == MigrationPhase::Prune
+                        || step.sql.ends_with(" DROP NOT NULL")
                 });
                 steps
             }
             "source" | "sink" => {
-                let columns = |of: &ObjectDefinition| of.columns.iter().map(|column| format!("{column}, ")).collect::<String>();
+                let columns = |of: &ObjectDefinition| {
+                    of.columns.iter().map(|column| format!("{column}, ")).collect::<String>()
+                };
                 match self.option_changes(old, is_alterable) {
-                    Ok(steps) if has_same_clauses && is_same_sql(&columns(self), &columns(old)) => steps,
+                    Ok(steps) if has_same_clauses && is_same_sql(&columns(self), &columns(old)) => {
+                        steps
+                    }
                     Err(error) if is_captured => return Err(error),
                     _ => replacement(),
                 }
             }
             _ if has_same_body && self.options == old.options => Vec::new(),
             "index" | "connection" => {
-                vec![step("replace", format!("DROP {}", self.reference())), step("replace", self.statement("CREATE"))]
+                vec![
+                    step("replace", format!("DROP {}", self.reference())),
+                    step("replace", self.statement("CREATE")),
+                ]
             }
             "sequence" => {
                 let cycle = if self.body.ends_with(" CYCLE") { "" } else { " NO CYCLE" };
-                vec![self.alter(MigrationPhase::Define, &format!("{}{cycle}", self.body.trim_start()))]
+                vec![
+                    self.alter(
+                        MigrationPhase::Define,
+                        &format!("{}{cycle}", self.body.trim_start()),
+                    ),
+                ]
             }
             "domain" => return Err(self.refuse("the type, default and constraints")),
-            "type" => self.new_labels(old).ok_or_else(|| self.refuse("the fields and the existing labels"))?,
+            "type" => self
+                .new_labels(old)
+                .ok_or_else(|| self.refuse("the fields and the existing labels"))?,
             "subscription" => return Err(self.refuse("the relation and the retention")),
             _ => replacement(),
         };
@@ -156,13 +236,21 @@ impl ObjectDefinition {
     }
 
     fn new_labels(&self, old: &ObjectDefinition) -> Option<Vec<MigrationStep>> {
-        let labels = |of: &ObjectDefinition| of.relation.as_ref()?.columns.first()?.declared.as_ref()?.labels.clone();
+        let labels = |of: &ObjectDefinition| {
+            of.relation.as_ref()?.columns.first()?.declared.as_ref()?.labels.clone()
+        };
         let mut kept = labels(old)?.into_iter().peekable();
         let mut steps = Vec::new();
         for label in labels(self)? {
             if kept.next_if_eq(&label).is_none() {
-                let before = kept.peek().map(|next| format!(" BEFORE {}", literal(next))).unwrap_or_default();
-                steps.push(self.alter(MigrationPhase::Define, &format!("ADD VALUE {}{before}", literal(&label))));
+                let before = kept
+                    .peek()
+                    .map(|next| format!(" BEFORE {}", literal(next)))
+                    .unwrap_or_default();
+                steps.push(self.alter(
+                    MigrationPhase::Define,
+                    &format!("ADD VALUE {}{before}", literal(&label)),
+                ));
             }
         }
         kept.peek().is_none().then_some(steps)
@@ -170,12 +258,27 @@ impl ObjectDefinition {
 
     /// A CDC table follows upstream renames, so a file with the former name would add a column that nothing fills.
     fn check_not_renamed(&self, old: &ObjectDefinition, name: &str) -> Result<()> {
-        let columns = old.relation.iter().filter(|table| table.cdc_source().is_some()).flat_map(|table| &table.columns);
-        let mut unlisted = columns.filter(|now| !now.hidden && self.columns.iter().all(|listed| listed.name != quote_ident(&now.name)));
-        match unlisted.find(|now| now.history.iter().flat_map(|(_, former)| former).any(|former| quote_ident(former) == name)) {
+        let columns = old
+            .relation
+            .iter()
+            .filter(|table| table.cdc_source().is_some())
+            .flat_map(|table| &table.columns);
+        let mut unlisted = columns.filter(|now| {
+            !now.hidden && self.columns.iter().all(|listed| listed.name != quote_ident(&now.name))
+        });
+        match unlisted.find(|now| {
+            now.history
+                .iter()
+                .flat_map(|(_, former)| former)
+                .any(|former| quote_ident(former) == name)
+        }) {
             Some(now) => Err(Error::user(
                 SqlState::UNDEFINED_COLUMN,
-                format!("column {name} of table {} was renamed to {}", self.name, quote_ident(&now.name)),
+                format!(
+                    "column {name} of table {} was renamed to {}",
+                    self.name,
+                    quote_ident(&now.name)
+                ),
             )
             .with_hint("Use the new name in the files.")),
             None => Ok(()),
@@ -196,23 +299,45 @@ impl ObjectDefinition {
             }
             if column.data_type != was.data_type {
                 let name = &column.name;
-                let is_outdated = !was.default.is_empty() && !is_same_sql(&column.default, &was.default);
-                steps.extend(is_outdated.then(|| self.alter(MigrationPhase::Define, &format!("ALTER COLUMN {name} DROP DEFAULT"))));
-                let loses = (!is_lossless(&was.data_type, &column.data_type)).then_some("what the column's new type cannot hold");
+                let is_outdated =
+                    !was.default.is_empty() && !is_same_sql(&column.default, &was.default);
+                steps.extend(is_outdated.then(|| {
+                    self.alter(MigrationPhase::Define, &format!("ALTER COLUMN {name} DROP DEFAULT"))
+                }));
+                let loses = (!is_lossless(&was.data_type, &column.data_type))
+                    .then_some("what the column's new type cannot hold");
                 steps.push(MigrationStep {
                     loses,
-                    ..self.alter(MigrationPhase::Define, &format!("ALTER COLUMN {name} TYPE {}", column.data_type))
+                    ..self.alter(
+                        MigrationPhase::Define,
+                        &format!("ALTER COLUMN {name} TYPE {}", column.data_type),
+                    )
                 });
             }
-            let default = if column.default.is_empty() { "DROP DEFAULT".into() } else { format!("SET{}", column.default) };
+            let default = if column.default.is_empty() {
+                "DROP DEFAULT".into()
+            } else {
+                format!("SET{}", column.default)
+            };
             let changes = [
                 (!is_same_sql(&column.default, &was.default), default),
-                (column.is_required != was.is_required, format!("{} NOT NULL", if column.is_required { "SET" } else { "DROP" })),
+                (
+                    column.is_required != was.is_required,
+                    format!("{} NOT NULL", if column.is_required { "SET" } else { "DROP" }),
+                ),
             ];
             let changes = changes.into_iter().filter(|(differs, _)| *differs);
-            steps.extend(changes.map(|(_, change)| self.alter(MigrationPhase::Define, &format!("ALTER COLUMN {} {change}", column.name))));
+            steps.extend(changes.map(|(_, change)| {
+                self.alter(
+                    MigrationPhase::Define,
+                    &format!("ALTER COLUMN {} {change}", column.name),
+                )
+            }));
         }
-        let gone = old.columns.iter().filter(|was| self.columns.iter().all(|column| column.name != was.name));
+        let gone = old
+            .columns
+            .iter()
+            .filter(|was| self.columns.iter().all(|column| column.name != was.name));
         steps.extend(gone.map(|column| MigrationStep {
             loses: Some("the column's values"),
             ..self.alter(MigrationPhase::Prune, &format!("DROP COLUMN {}", column.name))
@@ -228,23 +353,35 @@ impl ObjectDefinition {
     ) -> Vec<MigrationStep> {
         // Generated names depend on the order of creation, and on former names of columns.
         let is_in = |all: &BTreeMap<String, String>, text: &str| {
-            all.values().any(|other| is_same_sql(other.trim_end_matches(NOT_VALID), text.trim_end_matches(NOT_VALID)))
+            all.values().any(|other| {
+                is_same_sql(other.trim_end_matches(NOT_VALID), text.trim_end_matches(NOT_VALID))
+            })
         };
-        let mut gone: BTreeSet<&String> = old.iter().filter(|(_, text)| !is_in(new, text)).map(|(name, _)| name).collect();
+        let mut gone: BTreeSet<&String> =
+            old.iter().filter(|(_, text)| !is_in(new, text)).map(|(name, _)| name).collect();
         let mut steps = Vec::new();
         for (name, text) in new.iter().filter(|(_, text)| !is_in(old, text)) {
             let clause = match old.contains_key(name) {
-                true if gone.remove(name) => format!("DROP CONSTRAINT {name}, ADD CONSTRAINT {name} {text}"),
+                true if gone.remove(name) => {
+                    format!("DROP CONSTRAINT {name}, ADD CONSTRAINT {name} {text}")
+                }
                 true => format!("ADD {text}"),
                 false => format!("ADD CONSTRAINT {name} {text}"),
             };
             steps.push(self.alter(phase, &clause));
         }
-        steps.extend(gone.into_iter().map(|name| self.alter(MigrationPhase::Prune, &format!("DROP CONSTRAINT {name}"))));
+        steps.extend(
+            gone.into_iter()
+                .map(|name| self.alter(MigrationPhase::Prune, &format!("DROP CONSTRAINT {name}"))),
+        );
         steps
     }
 
-    fn option_changes(&self, old: &ObjectDefinition, is_alterable: IsAlterable) -> Result<Vec<MigrationStep>> {
+    fn option_changes(
+        &self,
+        old: &ObjectDefinition,
+        is_alterable: IsAlterable,
+    ) -> Result<Vec<MigrationStep>> {
         let spec = old.relation.as_ref().and_then(|relation| relation.spec.as_ref());
         let mut set = Vec::new();
         let mut reset = Vec::new();
@@ -254,7 +391,9 @@ impl ObjectDefinition {
                 continue;
             }
             value.map_or(Ok(()), |value| super::check_variables(value))?;
-            let probe = |spec: &ConnectorSpec| spec.options.clone().into_iter().chain([(name.clone(), UNSET.to_owned())]).collect();
+            let probe = |spec: &ConnectorSpec| {
+                spec.options.clone().into_iter().chain([(name.clone(), UNSET.to_owned())]).collect()
+            };
             if !is_time_option(name) && !spec.is_some_and(|spec| is_alterable(spec, &probe(spec))) {
                 return Err(self.refuse(&format!("option \"{name}\"")));
             }
@@ -263,7 +402,8 @@ impl ObjectDefinition {
                 None => reset.push(format!("SET {} = DEFAULT", option_name(name))),
             }
         }
-        let clauses = (!set.is_empty()).then(|| format!("SET ({})", set.join(", "))).into_iter().chain(reset);
+        let clauses =
+            (!set.is_empty()).then(|| format!("SET ({})", set.join(", "))).into_iter().chain(reset);
         Ok(clauses.map(|clause| self.alter(MigrationPhase::Define, &clause)).collect())
     }
 }
@@ -272,7 +412,11 @@ impl DefinitionReader<'_> {
     /// The definition that a wanted one is compared with.
     ///
     /// If its text is unchanged and only a `*` stands for more columns today, a relation with state that cannot be recomputed stays as it is.
-    pub fn compared(&self, existing: &Arc<Relation>, wanted: &ObjectDefinition) -> Result<ObjectDefinition> {
+    pub fn compared(
+        &self,
+        existing: &Arc<Relation>,
+        wanted: &ObjectDefinition,
+    ) -> Result<ObjectDefinition> {
         if !crate::rewire::irrecoverable_state(self.catalog, existing).is_empty() {
             let written = self.as_written(existing)?;
             if written.inputs == wanted.inputs && is_same_sql(&written.body, &wanted.body) {
@@ -284,15 +428,20 @@ impl DefinitionReader<'_> {
         let skeleton = |text: &str| {
             let is_kept = |token: &Token| match token {
                 Token::Word(word) => MODIFIERS.contains(&word.value.to_lowercase().as_str()),
-                other => !matches!(other, Token::Period | Token::Comma | Token::LParen | Token::RParen | Token::Mul),
+                other => !matches!(
+                    other,
+                    Token::Period | Token::Comma | Token::LParen | Token::RParen | Token::Mul
+                ),
             };
-            Vec::from_iter(
-                tokens(text)
-                    .into_iter()
-                    .map(|(token, _)| token)
-                    .filter(is_kept)
-                    .map(|token| if let Token::Word(word) = token { word.value.to_lowercase() } else { token.to_string() }),
-            )
+            Vec::from_iter(tokens(text).into_iter().map(|(token, _)| token).filter(is_kept).map(
+                |token| {
+                    if let Token::Word(word) = token {
+                        word.value.to_lowercase()
+                    } else {
+                        token.to_string()
+                    }
+                },
+            ))
         };
         if let Some((old, new)) = current.query.as_ref().zip(wanted.query.as_ref())
             && !is_same_sql(old, new)

@@ -29,15 +29,22 @@ pub(super) fn tokens(text: &str) -> Vec<(Token, Range<usize>)> {
     let mut all = Vec::new();
     let _ = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location_into_buf(&mut all);
     all.retain(|token| !matches!(token.token, Token::Whitespace(_) | Token::EOF));
-    all.into_iter().map(|token| (token.token, positions.byte_of(token.span.start)..positions.byte_of(token.span.end))).collect()
+    all.into_iter()
+        .map(|token| {
+            (token.token, positions.byte_of(token.span.start)..positions.byte_of(token.span.end))
+        })
+        .collect()
 }
 
 /// Whether two texts differ at most in layout, comments, case and needless quotes.
 fn is_same_sql(one: &str, other: &str) -> bool {
     let normalized = |(token, _): (Token, Range<usize>)| match token {
-        Token::Word(word) if word.quote_style.is_some() => Token::make_word(&eddyline_types::identifier::quote_ident(&word.value), None),
+        Token::Word(word) if word.quote_style.is_some() => {
+            Token::make_word(&eddyline_types::identifier::quote_ident(&word.value), None)
+        }
         Token::Word(word) => Token::make_word(&crate::parse::fold(&word.value, false), None),
         other => other,
     };
-    one == other || tokens(one).into_iter().map(normalized).eq(tokens(other).into_iter().map(normalized))
+    one == other
+        || tokens(one).into_iter().map(normalized).eq(tokens(other).into_iter().map(normalized))
 }

@@ -49,10 +49,17 @@ impl ApplyRequest {
 
     /// The statement.
     pub fn to_sql(&self) -> String {
-        let flags = [(self.dry_run, " DRY RUN"), (self.prune, " PRUNE"), (self.allow_state_loss, " ALLOW STATE LOSS")];
-        let flags: String = flags.into_iter().filter_map(|(is_on, words)| is_on.then_some(words)).collect();
-        let pair = |(name, value): (&String, &String)| format!("{} = {}", literal(name), literal(value));
-        let [files, variables] = [&self.files, &self.variables].map(|pairs| pairs.iter().map(pair).collect::<Vec<_>>().join(", "));
+        let flags = [
+            (self.dry_run, " DRY RUN"),
+            (self.prune, " PRUNE"),
+            (self.allow_state_loss, " ALLOW STATE LOSS"),
+        ];
+        let flags: String =
+            flags.into_iter().filter_map(|(is_on, words)| is_on.then_some(words)).collect();
+        let pair =
+            |(name, value): (&String, &String)| format!("{} = {}", literal(name), literal(value));
+        let [files, variables] = [&self.files, &self.variables]
+            .map(|pairs| pairs.iter().map(pair).collect::<Vec<_>>().join(", "));
         format!("APPLY{flags} FILES ({files}) VARIABLES ({variables})")
     }
 }

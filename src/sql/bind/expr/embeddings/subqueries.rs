@@ -19,7 +19,9 @@ fn text_of(expr: &mut Expr) -> Option<&mut Expr> {
         Expr::Alias(alias) => text_of(&mut alias.expr),
         Expr::ScalarFunction(function) => match is_call {
             true => function.args.last_mut(),
-            false if is_cast || function.name() == "eddy_vector_of" => text_of(function.args.first_mut()?),
+            false if is_cast || function.name() == "eddy_vector_of" => {
+                text_of(function.args.first_mut()?)
+            }
             false => None,
         },
         _ => None,
@@ -44,10 +46,17 @@ fn take_call(plan: &LogicalPlan, at: usize) -> Result<Option<(LogicalPlan, Expr)
         _ => return Ok(None),
     };
     let name = input.schema().field(below).name();
-    if exprs.iter().filter(|expr| expr.column_refs().iter().any(|column| column.name == *name)).count() != expected_uses {
+    if exprs
+        .iter()
+        .filter(|expr| expr.column_refs().iter().any(|column| column.name == *name))
+        .count()
+        != expected_uses
+    {
         return Ok(None);
     }
-    take_call(input, below)?.map(|(input, call)| Ok((plan.with_new_exprs(exprs, vec![input])?, call))).transpose()
+    take_call(input, below)?
+        .map(|(input, call)| Ok((plan.with_new_exprs(exprs, vec![input])?, call)))
+        .transpose()
 }
 
 /// Moves the calls that scalar subqueries return into the select lists around them.
@@ -57,8 +66,12 @@ pub(crate) fn lift_calls(plan: LogicalPlan) -> Result<LogicalPlan> {
     }
     let lift = |part: Expr| {
         let Expr::ScalarSubquery(scalar) = &part else { return Ok(Transformed::no(part)) };
-        let Some((texts, mut call)) = take_call(&scalar.subquery, 0)? else { return Ok(Transformed::no(part)) };
-        text_of(&mut call).into_iter().for_each(|text| *text = Expr::ScalarSubquery(scalar.with_plan(Arc::new(texts.clone()))));
+        let Some((texts, mut call)) = take_call(&scalar.subquery, 0)? else {
+            return Ok(Transformed::no(part));
+        };
+        text_of(&mut call).into_iter().for_each(|text| {
+            *text = Expr::ScalarSubquery(scalar.with_plan(Arc::new(texts.clone())))
+        });
         Ok(Transformed::yes(call))
     };
     let in_list = |node: LogicalPlan| match node {

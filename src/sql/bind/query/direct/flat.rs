@@ -66,8 +66,13 @@ pub(super) fn place_of(column: &Column) -> Option<ColumnPlace> {
 }
 
 /// Replaces the parts of an expression, children first; `None` if that fails for one.
-pub(super) fn rewritten(expr: &Expr, rewrite: &mut dyn FnMut(Expr) -> Option<Expr>) -> Option<Expr> {
-    let done = expr.clone().map_up(|part| rewrite(part).map(Transformed::yes).ok_or_else(|| plan_datafusion_err!("no direct plan")));
+pub(super) fn rewritten(
+    expr: &Expr,
+    rewrite: &mut dyn FnMut(Expr) -> Option<Expr>,
+) -> Option<Expr> {
+    let done = expr.clone().map_up(|part| {
+        rewrite(part).map(Transformed::yes).ok_or_else(|| plan_datafusion_err!("no direct plan"))
+    });
     Some(done.ok()?.data)
 }
 
@@ -97,8 +102,10 @@ impl FlatQuery<'_> {
         plans::visit(expr, &mut |part| match part.try_as_col().and_then(place_of) {
             Some((SUBQUERIES, at)) => {
                 let FlatSubquery { arguments, test, .. } = &self.subqueries[at];
-                let compared = if let SubqueryTest::Any(value, _) = test { Some(value) } else { None };
-                places.extend(arguments.iter().chain(compared).flat_map(|value| self.places(value)));
+                let compared =
+                    if let SubqueryTest::Any(value, _) = test { Some(value) } else { None };
+                places
+                    .extend(arguments.iter().chain(compared).flat_map(|value| self.places(value)));
             }
             other => places.extend(other),
         });
@@ -129,9 +136,14 @@ impl<'c> DirectPlanner<'c> {
     {
         let mut flattener = BlockFlattener { planner: self, scope, query: FlatQuery::default() };
         let values = flattener.columns(plan, AllowedClauses::Top)?;
-        flattener.query.output = output.iter().map(|expr| flattener.inlined(expr, plan.schema(), &values)).collect::<Option<_>>()?;
+        flattener.query.output = output
+            .iter()
+            .map(|expr| flattener.inlined(expr, plan.schema(), &values))
+            .collect::<Option<_>>()?;
         if flattener.query.limit == [None, None] {
-            pushed.iter().try_for_each(|condition| flattener.require(condition, plan.schema(), &values))?;
+            pushed
+                .iter()
+                .try_for_each(|condition| flattener.require(condition, plan.schema(), &values))?;
         }
         Some(flattener.query)
     }
@@ -155,25 +167,35 @@ enum AllowedClauses {
 
 /// Whether a plan only filters and renames one relation. Then all its columns are NULL in a LEFT JOIN without a match.
 fn is_single_relation(plan: &LogicalPlan) -> bool {
-    let is_column =
-        |expr: &Expr| matches!(expr, Expr::Column(_)) || matches!(expr, Expr::Alias(alias) if alias.expr.try_as_col().is_some());
+    let is_column = |expr: &Expr| {
+        matches!(expr, Expr::Column(_))
+            || matches!(expr, Expr::Alias(alias) if alias.expr.try_as_col().is_some())
+    };
     !plan.has(|node| match node {
         LogicalPlan::Projection(projection) => !projection.expr.iter().all(is_column),
-        other => !matches!(other, LogicalPlan::TableScan(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Filter(_)),
+        other => !matches!(
+            other,
+            LogicalPlan::TableScan(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Filter(_)
+        ),
     })
 }
 
 impl<'p, 'c: 'p> BlockFlattener<'_, 'c, 'p> {
     /// An expression over the columns of `input`, which have these `values`.
     fn inlined(&mut self, expr: &Expr, input: &DFSchema, values: &[Expr]) -> Option<Expr> {
-        let replaced = rewritten(Some(expr).filter(|expr| is_plain(expr))?, &mut |part| match part {
-            Expr::Column(column) => Some(values[input.maybe_index_of_column(&column)?].clone()),
-            Expr::OuterReferenceColumn(_, column) => Some(self.scope.outer.iter().rfind(|(known, _)| *known == column)?.1.clone()),
-            Expr::Alias(alias) => Some(*alias.expr),
-            Expr::ScalarFunction(mut call) if call.name() == CELL => call.args.pop(),
-            other if plans::subquery_of(&other).is_some() => self.subquery(&other, input, values),
-            other => Some(other),
-        });
+        let replaced =
+            rewritten(Some(expr).filter(|expr| is_plain(expr))?, &mut |part| match part {
+                Expr::Column(column) => Some(values[input.maybe_index_of_column(&column)?].clone()),
+                Expr::OuterReferenceColumn(_, column) => {
+                    Some(self.scope.outer.iter().rfind(|(known, _)| *known == column)?.1.clone())
+                }
+                Expr::Alias(alias) => Some(*alias.expr),
+                Expr::ScalarFunction(mut call) if call.name() == CELL => call.args.pop(),
+                other if plans::subquery_of(&other).is_some() => {
+                    self.subquery(&other, input, values)
+                }
+                other => Some(other),
+            });
         replaced.filter(is_plain)
     }
 
@@ -184,7 +206,12 @@ impl<'p, 'c: 'p> BlockFlattener<'_, 'c, 'p> {
     }
 
     /// Makes a parameter of each column of `input` that a subplan refers to.
-    fn correlation(&self, plan: &LogicalPlan, input: &DFSchema, values: &[Expr]) -> Option<Correlation> {
+    fn correlation(
+        &self,
+        plan: &LogicalPlan,
+        input: &DFSchema,
+        values: &[Expr],
+    ) -> Option<Correlation> {
         let (mut scope, mut arguments) = (self.scope.nested()?, Vec::new());
         let mut visit = |part: &Expr| {
             if let Expr::OuterReferenceColumn(_, column) = part
@@ -210,31 +237,50 @@ impl<'p, 'c: 'p> BlockFlattener<'_, 'c, 'p> {
         let plan = plans::subquery_of(expr)?.subquery.as_ref();
         // The EXISTS of a row comparison can be NULL.
         let is_opaque = |condition: &Expr| matches!(condition, Expr::ScalarFunction(call) if call.name() == CELL);
-        let compares_rows = matches!(plan, LogicalPlan::Filter(filter) if is_opaque(&filter.predicate));
+        let compares_rows =
+            matches!(plan, LogicalPlan::Filter(filter) if is_opaque(&filter.predicate));
         let (test, is_negated) = match expr {
             Expr::ScalarSubquery(_) => (SubqueryTest::Scalar, false),
             Expr::Exists(exists) if !compares_rows => (SubqueryTest::Exists, exists.negated),
             Expr::SetComparison(test) => match test.quantifier {
                 SetQuantifier::Any => (SubqueryTest::Any(Expr::clone(&test.expr), test.op), false),
-                SetQuantifier::All => (SubqueryTest::Any(Expr::clone(&test.expr), test.op.negate()?), true),
+                SetQuantifier::All => {
+                    (SubqueryTest::Any(Expr::clone(&test.expr), test.op.negate()?), true)
+                }
             },
             _ => return None,
         };
         let Correlation { scope, arguments } = self.correlation(plan, input, values)?;
         // Chains of subqueries that are each other's arguments would be copied exponentially often.
         let is_chained = |value: &Expr| reads_subquery(value) && self.query.subqueries.len() > 3;
-        if arguments.iter().any(is_chained) || matches!(&test, SubqueryTest::Any(value, _) if is_chained(value)) {
+        if arguments.iter().any(is_chained)
+            || matches!(&test, SubqueryTest::Any(value, _) if is_chained(value))
+        {
             return None;
         }
         self.planner.explain(self.scope, "Subquery");
         let is_exists = matches!(test, SubqueryTest::Exists);
-        let mut query = self.planner.flatten(plan, &scope, &plans::columns(plan)[..usize::from(!is_exists)], &[])?;
+        let mut query = self.planner.flatten(
+            plan,
+            &scope,
+            &plans::columns(plan)[..usize::from(!is_exists)],
+            &[],
+        )?;
         if is_exists {
             query.limit[1].get_or_insert(lit(1i64));
         }
         let select = self.planner.select(&query, &scope)?;
-        let data_type = if matches!(test, SubqueryTest::Scalar) { select.output[0].data_type().clone() } else { DataType::Boolean };
-        self.query.subqueries.push(FlatSubquery { node: Arc::new(DirectNode::Select(Box::new(select))), arguments, test, data_type });
+        let data_type = if matches!(test, SubqueryTest::Scalar) {
+            select.output[0].data_type().clone()
+        } else {
+            DataType::Boolean
+        };
+        self.query.subqueries.push(FlatSubquery {
+            node: Arc::new(DirectNode::Select(Box::new(select))),
+            arguments,
+            test,
+            data_type,
+        });
         let value = own_column((SUBQUERIES, self.query.subqueries.len() - 1));
         Some(if is_negated { Expr::Not(Box::new(value)) } else { value })
     }
@@ -256,20 +302,36 @@ impl<'p, 'c: 'p> BlockFlattener<'_, 'c, 'p> {
         self.planner.steps.next()?;
         match plan {
             // Its conditions must not be evaluated together with those above it.
-            P::SubqueryAlias(alias) if alias.alias.table() == SECURITY_BARRIER => self.derived(&alias.input),
+            P::SubqueryAlias(alias) if alias.alias.table() == SECURITY_BARRIER => {
+                self.derived(&alias.input)
+            }
             P::SubqueryAlias(alias) => self.columns(&alias.input, level),
-            P::EmptyRelation(empty) if empty.produce_one_row && empty.schema.fields().is_empty() => Some(Vec::new()),
+            P::EmptyRelation(empty)
+                if empty.produce_one_row && empty.schema.fields().is_empty() =>
+            {
+                Some(Vec::new())
+            }
             P::Projection(projection) => {
                 let input = self.columns(&projection.input, level)?;
-                projection.expr.iter().map(|expr| self.inlined(expr, projection.input.schema(), &input)).collect()
+                projection
+                    .expr
+                    .iter()
+                    .map(|expr| self.inlined(expr, projection.input.schema(), &input))
+                    .collect()
             }
             P::Limit(limit) if level == AllowedClauses::Top => {
-                self.query.limit = [&limit.skip, &limit.fetch].map(|count| count.as_deref().cloned());
-                self.columns(&limit.input, AllowedClauses::Limited).filter(|_| self.query.limit.iter().flatten().all(is_plain))
+                self.query.limit =
+                    [&limit.skip, &limit.fetch].map(|count| count.as_deref().cloned());
+                self.columns(&limit.input, AllowedClauses::Limited)
+                    .filter(|_| self.query.limit.iter().flatten().all(is_plain))
             }
             P::Sort(sort) if level != AllowedClauses::Rows => {
-                let input = self.columns(&sort.input, AllowedClauses::Rows).filter(|_| sort.fetch.is_none())?;
-                let keys = sort.expr.iter().map(|key| Some(key.with_expr(self.inlined(&key.expr, sort.input.schema(), &input)?)));
+                let input = self
+                    .columns(&sort.input, AllowedClauses::Rows)
+                    .filter(|_| sort.fetch.is_none())?;
+                let keys = sort.expr.iter().map(|key| {
+                    Some(key.with_expr(self.inlined(&key.expr, sort.input.schema(), &input)?))
+                });
                 self.query.order = keys.collect::<Option<_>>()?;
                 Some(input)
             }
@@ -277,12 +339,20 @@ impl<'p, 'c: 'p> BlockFlattener<'_, 'c, 'p> {
                 let input = self.columns(&filter.input, AllowedClauses::Rows)?;
                 self.require(&filter.predicate, filter.input.schema(), &input).map(|()| input)
             }
-            P::Join(join) if join.null_equality == NullEquality::NullEqualsNothing => self.join(join),
+            P::Join(join) if join.null_equality == NullEquality::NullEqualsNothing => {
+                self.join(join)
+            }
             P::RecursiveQuery(_) => self.derived(plan),
-            P::TableScan(scan) if super::operators::work_table(scan).is_some() => self.derived(plan),
-            P::TableScan(scan) if scan.filters.is_empty() && scan.fetch.is_none() && scan.projection.is_none() => {
-                let source =
-                    scan.source.downcast_ref::<RelationSource>().filter(|source| source.as_of.is_none() && !source.skips_locked)?;
+            P::TableScan(scan) if super::operators::work_table(scan).is_some() => {
+                self.derived(plan)
+            }
+            P::TableScan(scan)
+                if scan.filters.is_empty() && scan.fetch.is_none() && scan.projection.is_none() =>
+            {
+                let source = scan
+                    .source
+                    .downcast_ref::<RelationSource>()
+                    .filter(|source| source.as_of.is_none() && !source.skips_locked)?;
                 let relation = self.planner.catalog.relations.get(&source.relation)?;
                 // A step of ALTER TABLE reads the columns that the table is going to have.
                 let is_current = relation.columns.iter().map(|column| &column.data_type).eq(source
@@ -290,11 +360,17 @@ impl<'p, 'c: 'p> BlockFlattener<'_, 'c, 'p> {
                     .fields()
                     .iter()
                     .map(|field| field.data_type()));
-                self.add_input(FlatInput::Stored(relation), relation.columns.len()).filter(|_| is_current)
+                self.add_input(FlatInput::Stored(relation), relation.columns.len())
+                    .filter(|_| is_current)
             }
-            P::Limit(_) | P::Sort(_) | P::Aggregate(_) | P::Distinct(_) | P::Window(_) | P::Union(_) | P::Unnest(_) | P::Values(_) => {
-                self.derived(plan)
-            }
+            P::Limit(_)
+            | P::Sort(_)
+            | P::Aggregate(_)
+            | P::Distinct(_)
+            | P::Window(_)
+            | P::Union(_)
+            | P::Unnest(_)
+            | P::Values(_) => self.derived(plan),
             _ => None,
         }
     }
@@ -311,13 +387,22 @@ impl<'p, 'c: 'p> BlockFlattener<'_, 'c, 'p> {
         let added = match second.as_ref() {
             LogicalPlan::Subquery(lateral) => {
                 let correlation = self.correlation(&lateral.subquery, first.schema(), &kept)?;
-                self.add_input(FlatInput::Derived(&lateral.subquery, correlation), second.schema().fields().len())?
+                self.add_input(
+                    FlatInput::Derived(&lateral.subquery, correlation),
+                    second.schema().fields().len(),
+                )?
             }
             other if is_outer && !is_single_relation(other) => self.derived(other)?,
             other => self.columns(other, AllowedClauses::Rows)?,
         };
-        let both = if join.join_type == JoinType::Right { [added, kept] } else { [kept, added] }.concat();
-        for condition in join.on.iter().map(|(left, right)| left.clone().eq(right.clone())).chain(join.filter.clone()) {
+        let both =
+            if join.join_type == JoinType::Right { [added, kept] } else { [kept, added] }.concat();
+        for condition in join
+            .on
+            .iter()
+            .map(|(left, right)| left.clone().eq(right.clone()))
+            .chain(join.filter.clone())
+        {
             self.require(&condition, &join.schema, &both)?;
         }
         if is_outer {

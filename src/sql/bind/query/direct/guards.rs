@@ -11,10 +11,16 @@ pub(super) fn guards_of(mut expr: &Expr, value: &Expr) -> Vec<Expr> {
     while let Some(child) = only_child_with(expr, value) {
         let is_child = |part: &Expr| std::ptr::eq(part, child);
         match expr {
-            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) if is_child(right) => guards.push(left.clone().is_not_true()),
-            Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) if is_child(right) => guards.push(left.clone().is_not_false()),
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) if is_child(right) => {
+                guards.push(left.clone().is_not_true())
+            }
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) if is_child(right) => {
+                guards.push(left.clone().is_not_false())
+            }
             Expr::Case(case) if case.expr.is_none() => {
-                for (when, then) in case.when_then_expr.iter().take_while(|(when, _)| !is_child(when)) {
+                for (when, then) in
+                    case.when_then_expr.iter().take_while(|(when, _)| !is_child(when))
+                {
                     if is_child(then) {
                         guards.push(Expr::clone(when));
                         break;

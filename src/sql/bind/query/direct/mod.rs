@@ -27,15 +27,24 @@ const MAX_STEPS: usize = 500;
 const MAX_DEPTH: usize = 10;
 
 /// `None`: the query needs the query engine.
-pub(crate) fn plan(plan: &LogicalPlan, context: &BindContext<'_>, parameters: &[DataType]) -> Option<Arc<DirectPlan>> {
-    let is_stored =
-        |node: &LogicalPlan| matches!(node, LogicalPlan::TableScan(scan) if scan.source.downcast_ref::<RelationSource>().is_some());
-    let search = plan.apply_with_subqueries(|node| Ok(if is_stored(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }));
+pub(crate) fn plan(
+    plan: &LogicalPlan,
+    context: &BindContext<'_>,
+    parameters: &[DataType],
+) -> Option<Arc<DirectPlan>> {
+    let is_stored = |node: &LogicalPlan| matches!(node, LogicalPlan::TableScan(scan) if scan.source.downcast_ref::<RelationSource>().is_some());
+    let search = plan.apply_with_subqueries(|node| {
+        Ok(if is_stored(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
     search.ok().filter(|end| *end == TreeNodeRecursion::Stop)?;
     // A call may wait for long, and a direct plan runs on its connection's thread.
     (!crate::routines::plan_calls(plan, |_| true)).then_some(())?;
-    let mut planner =
-        DirectPlanner { catalog: context.catalog, system: context.system, steps: 0..MAX_STEPS, summary: PlanSummary::default() };
+    let mut planner = DirectPlanner {
+        catalog: context.catalog,
+        system: context.system,
+        steps: 0..MAX_STEPS,
+        summary: PlanSummary::default(),
+    };
     let scope = ParameterScope { types: parameters.to_vec(), outer: Vec::new(), depth: 0 };
     let root = planner.block(plan, &scope, &plans::columns(plan), &[])?;
     let PlanSummary { scanned, uses_vector_index, lines, cost: _ } = planner.summary;
@@ -75,13 +84,22 @@ impl ParameterScope {
 
     fn add(&mut self, of: &DataType) -> Expr {
         self.types.push(of.clone());
-        Expr::Placeholder(Placeholder::new_with_field(format!("${}", self.types.len()), Some(Arc::new(Field::new("", of.clone(), true)))))
+        Expr::Placeholder(Placeholder::new_with_field(
+            format!("${}", self.types.len()),
+            Some(Arc::new(Field::new("", of.clone(), true))),
+        ))
     }
 }
 
 impl DirectPlanner<'_> {
     /// Plans `output` over a plan's rows. The caller drops the rows that fail `pushed`, so they may be left out.
-    fn block(&mut self, plan: &LogicalPlan, scope: &ParameterScope, output: &[Expr], pushed: &[Expr]) -> Option<DirectNode> {
+    fn block(
+        &mut self,
+        plan: &LogicalPlan,
+        scope: &ParameterScope,
+        output: &[Expr],
+        pushed: &[Expr],
+    ) -> Option<DirectNode> {
         let query = self.flatten(plan, scope, output, pushed)?;
         Some(DirectNode::Select(Box::new(self.select(&query, scope)?)))
     }
