@@ -40,14 +40,18 @@ class CatalogTable:
     columns: list[CatalogColumn]
 
 
+def comment_text(comment: str) -> str:
+    return " ".join(re.findall(r"/// (.*)", comment))
+
+
 def parse_columns(body: str) -> list[CatalogColumn]:
-    fields = re.findall(r"/// (.*)\n +(\w+): (?:Option<(.*)>|(.*)),", body)
-    return [CatalogColumn(name, SQL_TYPES[optional or required], description) for description, name, optional, required in fields]
+    fields = re.findall(r"((?: +/// .*\n)+) +(\w+): (?:Option<(.*)>|(.*)),", body)
+    return [CatalogColumn(name, SQL_TYPES[optional or required], comment_text(comment)) for comment, name, optional, required in fields]
 
 
 def read_tables() -> list[CatalogTable]:
-    structs = re.findall(r"\n    /// (.*)\n(?: +#.*\n)? +(\w+): \w+ \{\n((?: {8}.*\n)+)", (ROOT / SOURCE).read_text("utf-8"))
-    return [CatalogTable(name, description, parse_columns(body)) for description, name, body in structs]
+    structs = re.findall(r"(?<=\n)((?:    /// .*\n)+)(?: +#.*\n)? +(\w+): \w+ \{\n((?: {8}.*\n)+)", (ROOT / SOURCE).read_text("utf-8"))
+    return [CatalogTable(name, comment_text(comment), parse_columns(body)) for comment, name, body in structs]
 
 
 def catalog_page(tables: list[CatalogTable]) -> str:

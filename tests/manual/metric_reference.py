@@ -40,7 +40,8 @@ def labels_of_call(arguments: str, source: str) -> set[str]:
 
 
 def recorded_metrics() -> dict[str, Metric]:
-    descriptions = dict(re.findall(r'\(\s*"(eddyline_\w+)",\s*"([^"]+)",?\s*\)', (ROOT / SOURCE).read_text("utf-8")))
+    registry = re.sub(r"\\\n\s*", "", (ROOT / SOURCE).read_text("utf-8"))
+    descriptions = dict(re.findall(r'\(\s*"(eddyline_\w+)",\s*"([^"]+)",?\s*\)', registry))
     metrics: dict[str, Metric] = {}
     for path in sorted((ROOT / "src").rglob("*.rs")):
         source = path.read_text("utf-8")

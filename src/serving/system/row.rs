@@ -52,9 +52,12 @@ column_values! {
     TimestampValue => |value: Option<Self>| ScalarValue::TimestampMicrosecond(value.and_then(|value| value.0), Some("UTC".into())),
 }
 
-/// Declares a struct for each table, and `NAMES`. Each column needs one line of documentation.
+/// Declares a struct for each table, and `NAMES`. Each column needs documentation.
 macro_rules! system_tables {
-    ($($(#[$attribute:meta])+ $table:ident: $row:ident { $(#[doc = $doc:literal] $column:ident: $rust:ty,)+ })*) => {
+    ($(
+        $(#[$attribute:meta])+
+        $table:ident: $row:ident { $($(#[doc = $doc:literal])+ $column:ident: $rust:ty,)+ }
+    )*) => {
         /// All tables.
         pub(super) const NAMES: &[&str] = &[$(stringify!($table)),*];
 
@@ -62,7 +65,7 @@ macro_rules! system_tables {
             $(#[$attribute])+
             #[derive(Clone, Default)]
             pub(super) struct $row {
-                $(#[doc = $doc] pub $column: $rust,)+
+                $($(#[doc = $doc])+ pub $column: $rust,)+
             }
 
             impl super::row::SystemRow for $row {
